@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use weft_cluster::registry::check_principal;
+use weft_cluster_registry::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
@@ -54,7 +54,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
             output.table(&["id", "name", "groups", "expires"], rows.collect())
         }
         TokenCommand::Revoke { id, last } => {
-            let id = weft_cluster::access::without_secrets(&id);
+            let id = weft_cluster_registry::access::without_secrets(&id);
             access.revoke_token(&id, last).await?;
             output.say(&json!({"revoked": id}), format_args!("revoked token {id}"))
         }

@@ -1,7 +1,7 @@
 //! The call statistics in `weft service describe`, `weft service list` and `weft top`.
 
 use serde_json::{Value, json};
-use weft_cluster::call_stats::{
+use weft_cluster_routing::call_stats::{
     format_latency, format_missing, format_rate, format_success, instance_state, problems, service_state,
 };
 use weft_sdk::traffic::{GetTrafficRequest, InstanceTraffic, ServiceTraffic, TrafficReport, TrafficStats};

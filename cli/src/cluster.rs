@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use weft_cluster::operate::absence;
+use weft_cluster_registry::operate::absence;
 use weft_sdk::{Cluster, ClusterStatus, Member, Shard};
 
 use super::args::Cluster as Command;

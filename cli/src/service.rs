@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft_cluster::registry::names::{HTTP, THRIFT};
+use weft_cluster_registry::registry::names::{HTTP, THRIFT};
 use weft_sdk::health_check::Kind;
 use weft_sdk::{Balance, Client, HealthCheck, Instance, Service, ServiceDescription};
 

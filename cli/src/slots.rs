@@ -1,7 +1,7 @@
 //! The key ownership part of `weft service describe`.
 
 use serde_json::{Value, json};
-use weft_cluster::ownership::{OwnerSummary, summarize};
+use weft_cluster_routing::ownership::{OwnerSummary, summarize};
 use weft_proto::v1::DescribeSlotsResponse;
 use weft_sdk::{Balance, Client, Service};
 

@@ -1,7 +1,7 @@
 //! `weft tap`: prints a summary of each call to a service as it ends.
 
 use serde_json::{Value, json};
-use weft_cluster::call_stats::{format_latency, format_missing};
+use weft_cluster_routing::call_stats::{format_latency, format_missing};
 use weft_sdk::traffic::{CallResult, CallSummary, TapServiceRequest};
 
 use super::args::Tap;

@@ -103,7 +103,7 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
     if topic.dedup_window_ms != dedup_window_ms {
         asked.push("a different deduplication window".to_owned());
     }
-    if topic.retention != weft_cluster::retention::changed(None, retention) {
+    if topic.retention != weft_cluster_base::retention::changed(None, retention) {
         asked.push("different retention settings".to_owned());
     }
     if topic.partitioner != partitioner {

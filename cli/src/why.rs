@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use weft_cluster::decisions::subject;
+use weft_cluster_control::decisions::subject;
 use weft_sdk::Decisions;
 
 use super::failure::Failure;

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use foca::Header;
 use prost::Message;
-use weft_cluster::ids::{Generation, NodeId};
-use weft_cluster::membership::Identity;
+use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_membership::membership::Identity;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{

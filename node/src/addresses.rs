@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result};
-use weft_cluster::registry::names::host_and_port;
+use weft_cluster_registry::registry::names::host_and_port;
 use weft_frontend_kafka::KafkaSockets;
 use weft_host::{Host, Listener};
 

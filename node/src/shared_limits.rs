@@ -10,11 +10,11 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
-use weft_cluster::ids::NodeId;
-use weft_cluster::shared_limits::{
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::shared_limits::{
     LimitCoordinator, REPORT_INTERVAL, ReportScope, SharedLimits, coordinator, is_coordinated,
 };
-use weft_cluster::view::ClusterView;
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;

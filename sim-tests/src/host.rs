@@ -11,8 +11,8 @@ use futures::FutureExt;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng};
 use tokio_util::sync::CancellationToken;
-use weft_cluster::ids::Millis;
-use weft_cluster::registry::limits::FEATURE_LEVEL;
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
 
 use crate::disk::SimDisk;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
-use weft_cluster::registry::limits::FEATURE_LEVEL;
+use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 
 /// How long faults go on, at least.
 const STORM: Duration = Duration::from_secs(15);

@@ -7,10 +7,10 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use weft_batch::{Limits, Packer, Producer};
-use weft_cluster::delivery::{Config, ConsumerId, Dispatcher, Effect, Input, OffsetRange, Outline};
-use weft_cluster::ids::{Epoch, LogPosition};
-use weft_cluster::route::{Candidate, choose};
-use weft_cluster::shard::{AppendResult, Cursor, Outcome, State};
+use weft_cluster_base::ids::{Epoch, LogPosition};
+use weft_cluster_events::delivery::{Config, ConsumerId, Dispatcher, Effect, Input, OffsetRange, Outline};
+use weft_cluster_events::shard::{AppendResult, Cursor, Outcome, State};
+use weft_cluster_routing::route::{Candidate, choose};
 use weft_proto::internal::v1::{Append, PutPartition, ShardEntry};
 use weft_proto::v1::Balance;
 

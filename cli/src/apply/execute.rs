@@ -1,8 +1,8 @@
 //! Sends the rehearsed commands of a change to the cluster, as requests of the public API.
 
 use weft_batch::handler_name;
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
 use weft_node::declarative::handler_method;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ConfigureTopic};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use weft_cluster::registry::limits::NAMESPACE_DEFAULT;
-use weft_cluster::registry::{State, names};
+use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
+use weft_cluster_registry::registry::{State, names};
 use weft_node::declarative::{Entries, Setting, Value, render_document, to_json};
 
 use super::resource::{KINDS, ROLES, kind_keys};

@@ -1,8 +1,8 @@
 //! The `[[groups]]` entries of a file.
 
-use weft_cluster::delivery::Config;
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::{State, dead_letter_topic};
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_events::delivery::Config;
+use weft_cluster_registry::registry::{State, dead_letter_topic};
 use weft_node::declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Text};
 use weft_node::declarative::{Entries, Fields, Section, check_accept, write_section};
 use weft_proto::internal::v1::registry_command::Command;

@@ -3,8 +3,8 @@
 //! The query of a webhook's URL often holds a key, so an export replaces it with the name of an environment variable.
 
 use weft_batch::{handler_name, is_webhook, service_and_method};
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
 use weft_node::declarative::syntax::{Flag, Text};
 use weft_node::declarative::{Entries, Fields, Section, handler_method, handler_record, write_section};
 use weft_proto::internal::v1::registry_command::Command;

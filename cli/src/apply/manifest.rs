@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use weft_cluster::registry::limits::NAMESPACE_DEFAULT;
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
+use weft_cluster_registry::registry::names;
 use weft_node::config::nearest_key;
 use weft_node::declarative::syntax::{Syntax, Text};
 use weft_node::declarative::{Setting, SettingError, Value, flatten, parse_document};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use weft_cluster::ids::Millis;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::registry::State;
 use weft_node::declarative::syntax::Text;
 use weft_node::declarative::{Entries, Fields, Section, Setting, SettingError, read_section};
 use weft_proto::internal::v1::TopicRecord;
@@ -61,7 +61,7 @@ impl<'a> PlanContext<'a> {
                 Some(nearest) => format!("did you mean `{nearest}`?"),
                 None => "define it under [[topics]]".to_owned(),
             };
-            let name = weft_cluster::registry::names::shown(name);
+            let name = weft_cluster_registry::registry::names::shown(name);
             weft_api::error(ErrorCode::UnknownTopic, format!("topic {name} does not exist; {remedy}"))
         })
     }

@@ -1,6 +1,6 @@
 //! The `[[roles]]` entries of a file, with their grants.
 
-use weft_cluster::registry::{ADMIN, State};
+use weft_cluster_registry::registry::{ADMIN, State};
 use weft_node::declarative::syntax::{Choice, List, Text};
 use weft_node::declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;

@@ -1,8 +1,8 @@
 //! The `[[schedules]]` entries of a file.
 
 use weft_api::checks;
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
 use weft_node::declarative::syntax::{
     Choice, Flag, List, Map, Milliseconds, Number, Optional, Syntax, Table, Text, expected,
 };

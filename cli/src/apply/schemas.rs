@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use weft_api::checks::{self, SchemaOrigin};
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
 use weft_node::declarative::syntax::{Choice, Text};
 use weft_node::declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;

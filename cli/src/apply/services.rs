@@ -1,7 +1,7 @@
 //! The `[[services]]` entries of a file.
 
 use bytes::Bytes;
-use weft_cluster::registry::{DECLARED_SERVICES, Service, State, names};
+use weft_cluster_registry::registry::{DECLARED_SERVICES, Service, State, names};
 use weft_node::declarative::syntax::{List, Optional, Text};
 use weft_node::declarative::{Entries, Fields, Section, ServiceSettings, check_descriptors, write_section};
 use weft_proto::internal::v1::registry_command::Command;

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use weft_cluster::registry::State;
+use weft_cluster_registry::registry::State;
 use weft_common::rng::SeededRng;
 use weft_node::declarative::{Value, rehearse, render_document, to_json};
 use weft_proto::internal::v1::ConfigureService;

@@ -1,8 +1,8 @@
 //! The `[[topics]]` entries of a file.
 
-use weft_cluster::registry::State;
-use weft_cluster::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
-use weft_cluster::retention;
+use weft_cluster_base::retention;
+use weft_cluster_registry::registry::State;
+use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
 use weft_node::declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Size, Table, Text};
 use weft_node::declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;

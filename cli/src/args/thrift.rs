@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use weft_cluster::registry::names::THRIFT;
+use weft_cluster_registry::registry::names::THRIFT;
 
 use super::parse_time;
 

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
 use tower::ServiceExt;
-use weft_cluster::registry::names::{self, HTTP, THRIFT};
+use weft_cluster_registry::registry::names::{self, HTTP, THRIFT};
 use weft_sdk::Channel;
 
 use super::args::Call;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use weft_cluster::operate::check::Measures;
+use weft_cluster_registry::operate::check::Measures;
 use weft_console::measures::{Measure, read, value};
 use weft_sdk::Member;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use serde_json::{Value, json};
-use weft_cluster::call_stats::check_traffic;
-use weft_cluster::operate::check::{self, Finding, Verdict};
-use weft_cluster::registry::names::ALL_NAMESPACES;
+use weft_cluster_registry::operate::check::{self, Finding, Verdict};
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
+use weft_cluster_routing::call_stats::check_traffic;
 use weft_proto::v1::{GetTrafficRequest, MemberState};
 use weft_sdk::{ClusterStatus, ErrorCode, Member};
 

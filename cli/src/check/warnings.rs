@@ -1,6 +1,6 @@
 //! Warnings about single services. They are not problems of the cluster, whose health gates rolling upgrades.
 
-use weft_cluster::operate::check::{Finding, Verdict};
+use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_console::measures::value;
 use weft_sdk::{Balance, Service};
 

@@ -5,7 +5,7 @@ mod file;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 
 use super::args::{Context as Command, TargetFlags};
 use super::failure::Failure;

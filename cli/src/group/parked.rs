@@ -1,7 +1,7 @@
 //! `weft group parked`: the events that a group has given up.
 
 use serde_json::{Map, Value, json};
-use weft_cluster::filter::Filter;
+use weft_cluster_base::filter::Filter;
 use weft_sdk::{Client, Parked, ParkedEvent};
 
 use crate::args::{Parked as Command, ParkedEvents};

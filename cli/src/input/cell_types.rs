@@ -4,7 +4,7 @@
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 
 use crate::failure::Failure;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde_json::{Value, json};
-use weft_cluster::ids::{NodeId, PartitionId, RaftGroup, ShardId};
-use weft_cluster::recovery::Fate;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::{NodeId, PartitionId, RaftGroup, ShardId};
+use weft_cluster_membership::recovery::Fate;
+use weft_cluster_registry::registry::State;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{Host, Tasks};

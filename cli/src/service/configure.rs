@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_cluster::registry::names::{self, HTTP};
+use weft_cluster_registry::registry::names::{self, HTTP};
 use weft_sdk::{Balance, Client, ConfigureServiceRequest, Service};
 
 use super::{balance_name, has_routes, idempotent, policy, service_json};

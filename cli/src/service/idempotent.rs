@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 
 use crate::call;
 use crate::failure::Failure;

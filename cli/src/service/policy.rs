@@ -2,7 +2,7 @@
 
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::Value;
-use weft_cluster::route::describe_policy;
+use weft_cluster_routing::route::describe_policy;
 use weft_sdk::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, KeyOwnership, OutlierDetection, Policy, RetryPolicy,
     ZonePreference,
@@ -150,7 +150,7 @@ pub(super) fn to_json(policies: &[Policy]) -> Value {
 mod tests {
     use clap::Parser;
     use serde_json::json;
-    use weft_cluster::registry::check_service_settings;
+    use weft_cluster_registry::registry::check_service_settings;
     use weft_sdk::{Balance, Service};
 
     use super::*;

@@ -1,7 +1,7 @@
 //! `weft service register`.
 
 use serde_json::{Value, json};
-use weft_cluster::registry::names::{self, HTTP};
+use weft_cluster_registry::registry::names::{self, HTTP};
 use weft_proto::v1::{ThriftInstance, ThriftProtocol};
 use weft_sdk::{
     Balance, Client, HealthCheck, Instance, InstanceBuilder, RegisterInstanceResponse, Service, ServiceDescription,

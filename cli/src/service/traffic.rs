@@ -1,6 +1,6 @@
 //! `weft service split`, `route`, `mirror` and `fault`.
 
-use weft_cluster::registry::is_same_method;
+use weft_cluster_registry::registry::is_same_method;
 use weft_sdk::{Client, ConfigureServiceRequest, FaultInjection, HeaderRoute, Mirror, Policy, Subset};
 
 use super::{policy, service_json};
@@ -98,7 +98,7 @@ fn changed_routes(
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::policy::parse_subset;
+    use weft_cluster_registry::policy::parse_subset;
 
     use super::*;
 

@@ -8,10 +8,10 @@ mod thrift;
 use std::time::Duration;
 
 use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
-use weft_cluster::filter::Filter;
-use weft_cluster::registry::{limits, names};
-use weft_cluster::retention;
-use weft_cluster::shard::{AWAITED_MS_MAX, RESULT_BYTES_MAX};
+use weft_cluster_base::filter::Filter;
+use weft_cluster_base::retention;
+use weft_cluster_events::shard::{AWAITED_MS_MAX, RESULT_BYTES_MAX};
+use weft_cluster_registry::registry::{limits, names};
 use weft_proto::v1::{
     Ack, CreateTopicRequest, Error, ErrorCode, Event, RequestEvent, SettleEventsRequest, Settlement, StartAt,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
-use weft_cluster::errors::error;
+use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode};
 
 /// Smallest heartbeat interval that a client can request, in milliseconds.

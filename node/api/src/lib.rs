@@ -23,9 +23,9 @@ pub use problem::Problem;
 pub use protocol_error::ProtocolError;
 pub use status::{DOMAIN, from_status, from_told};
 pub use status::{status, told};
-use weft_cluster::caller::Caller;
-pub use weft_cluster::errors::over;
-pub use weft_cluster::errors::{code_of, error, reason, retry_name, row_of};
+use weft_cluster_base::caller::Caller;
+pub use weft_cluster_base::errors::over;
+pub use weft_cluster_base::errors::{code_of, error, reason, retry_name, row_of};
 pub use write_timeout::WriteTimeoutWaiver;
 
 /// The caller that the listener stored in the request's extensions, or the anonymous caller if there is none.

@@ -4,11 +4,13 @@ use weft_batch::{
     ATTRIBUTE_BYTES_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
     KEY_BYTES_MAX,
 };
-use weft_cluster::delivery::ASIDE_EVENTS_MAX;
-use weft_cluster::ownership::KEY_QUEUE_MAX;
-use weft_cluster::registry::limits::SLOTS_MAX;
-use weft_cluster::registry::limits::{self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
-use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX};
+use weft_cluster_events::delivery::ASIDE_EVENTS_MAX;
+use weft_cluster_events::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX};
+use weft_cluster_registry::registry::limits::SLOTS_MAX;
+use weft_cluster_registry::registry::limits::{
+    self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX,
+};
+use weft_cluster_routing::ownership::KEY_QUEUE_MAX;
 
 use super::checks::{
     ACK_RANGES_MAX, FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX, JSON_VALUES_MAX, PUBLISH_EVENTS_MAX, REPLIES_BYTES_MAX,
@@ -57,9 +59,17 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ),
     ("schema_bytes_max", SCHEMA_BYTES_MAX as u64, "A topic's schema"),
     ("descriptors_bytes_max", DESCRIPTORS_BYTES_MAX as u64, "The descriptors registered for a gRPC service"),
-    ("policies_max", weft_cluster::policy::POLICIES_MAX as u64, "Policies of a service: one per method or path"),
-    ("policies_bytes_max", weft_cluster::registry::POLICIES_BYTES_MAX as u64, "All policies of a service"),
-    ("subsets_max", weft_cluster::registry::SUBSETS_MAX as u64, "Distinct subsets in the policies of a service"),
+    (
+        "policies_max",
+        weft_cluster_registry::policy::POLICIES_MAX as u64,
+        "Policies of a service: one per method or path",
+    ),
+    ("policies_bytes_max", weft_cluster_registry::registry::POLICIES_BYTES_MAX as u64, "All policies of a service"),
+    (
+        "subsets_max",
+        weft_cluster_registry::registry::SUBSETS_MAX as u64,
+        "Distinct subsets in the policies of a service",
+    ),
     (
         "schema_steps_max",
         weft_schemas::STEPS_MIN,
@@ -87,9 +97,9 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ),
     ("batch_bytes_max", BATCH_BYTES_MAX as u64, "A packed batch"),
     ("batch_events_max", BATCH_EVENTS_MAX as u64, "Events in a packed batch"),
-    ("sequenced_batches_max", weft_cluster::shard::FRAME_BATCHES_MAX as u64, "Batches in a `batches` frame"),
-    ("sequenced_events_max", weft_cluster::shard::SPAN_EVENTS_MAX as u64, "Events in an `EventBatch`"),
-    ("sequenced_bytes_max", weft_cluster::shard::SPAN_BYTES_MAX as u64, "An `EventBatch` of several events"),
+    ("sequenced_batches_max", weft_cluster_events::shard::FRAME_BATCHES_MAX as u64, "Batches in a `batches` frame"),
+    ("sequenced_events_max", weft_cluster_events::shard::SPAN_EVENTS_MAX as u64, "Events in an `EventBatch`"),
+    ("sequenced_bytes_max", weft_cluster_events::shard::SPAN_BYTES_MAX as u64, "An `EventBatch` of several events"),
     ("key_bytes_max", KEY_BYTES_MAX as u64, "An event's key"),
     (
         "id_bytes_max",

@@ -3,7 +3,7 @@
 //! A token holds the sort key of the last result of its page. It works on every node, and inserts and deletes never make a later
 //! page repeat or skip a result.
 
-use weft_cluster::errors::error;
+use weft_cluster_base::errors::error;
 use weft_proto::v1::{self, Error, ErrorCode};
 
 /// A result of a list call.

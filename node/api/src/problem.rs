@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use serde_json::{Value, json};
-use weft_cluster::errors::retry_of;
+use weft_cluster_base::errors::retry_of;
 use weft_proto::v1::{Error, ErrorCode, Retry};
 
 use super::{code_of, error, reason, retry_name, row_of, status};

@@ -1,8 +1,8 @@
 //! Converts registry records to the topics and groups that clients see.
 
 use weft_batch::{handler_name, is_webhook};
-use weft_cluster::delivery::Config;
-use weft_cluster::registry::{dead_letter_topic, names};
+use weft_cluster_events::delivery::Config;
+use weft_cluster_registry::registry::{dead_letter_topic, names};
 use weft_common::address::shown_url;
 use weft_proto::internal::v1::{GroupRecord, HandlerRecord, TopicRecord};
 use weft_proto::v1::{Group, GroupSettings, Topic};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use weft_cluster::errors::{TABLE, reason, retry_name, thrift_of};
+use weft_cluster_base::errors::{TABLE, reason, retry_name, thrift_of};
 
 use super::limits::{CLUSTER_LIMITS, LIMITS};
 

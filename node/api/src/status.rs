@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
-use weft_cluster::errors::{code_of, error, reason, retry_name, retry_of, row_of};
+use weft_cluster_base::errors::{code_of, error, reason, retry_name, retry_of, row_of};
 use weft_proto::v1::{Error, ErrorCode, Retry};
 
 /// The domain of every google.rpc.ErrorInfo that Weft sends.
@@ -113,7 +113,7 @@ pub fn from_told(code: i32, message: &str) -> Option<Error> {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::errors::TABLE;
+    use weft_cluster_base::errors::TABLE;
 
     use super::*;
 

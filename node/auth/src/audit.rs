@@ -8,10 +8,10 @@ use prometheus_client::registry::Registry;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use weft_batch::codes::reason;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::ids::Millis;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::Host;
 use weft_proto::v1::{Error, ErrorCode, Permission};
 

@@ -7,10 +7,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prometheus_client::encoding::EncodeLabelValue;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use weft_cluster::caller::{Caller, Claims, Proof};
-use weft_cluster::ids::Millis;
-use weft_cluster::registry::check_principal;
-use weft_cluster::registry::names::shown;
+use weft_cluster_base::caller::{Caller, Claims, Proof};
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::registry::check_principal;
+use weft_cluster_registry::registry::names::shown;
 
 use super::config::JwtConfig;
 use super::jwks::{ALGORITHMS, Key};

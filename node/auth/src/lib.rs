@@ -19,12 +19,12 @@ use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use weft_api::error;
-use weft_cluster::access::{self, Token, is_token};
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::connections::{Connection, Connections};
-use weft_cluster::ids::Millis;
-use weft_cluster::registry::{ADMIN, check_principal, names};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::connections::{Connection, Connections};
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::access::{self, Token, is_token};
+use weft_cluster_registry::registry::{ADMIN, check_principal, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Disk};
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
@@ -151,7 +151,7 @@ impl Authenticator {
     /// Creates a test authenticator with access control off.
     #[cfg(any(test, feature = "testing"))]
     pub fn off() -> Authenticator {
-        Authenticator::over(ClusterView::empty(weft_cluster::ids::NodeId(1)))
+        Authenticator::over(ClusterView::empty(weft_cluster_base::ids::NodeId(1)))
     }
 
     #[cfg(any(test, feature = "testing"))]
@@ -166,8 +166,8 @@ impl Authenticator {
         let tokens = vec![Token::read(token).expect("its form is right").record("alice".into(), vec![])];
         let grants = vec![weft_proto::v1::Grant { role: ADMIN.into(), to: "alice".into() }];
         let state = RegistryState { tokens, grants, ..RegistryState::default() };
-        let registry = Arc::new(weft_cluster::registry::State::from_proto(state).expect("a good state"));
-        let view = ClusterView::empty(weft_cluster::ids::NodeId(1));
+        let registry = Arc::new(weft_cluster_registry::registry::State::from_proto(state).expect("a good state"));
+        let view = ClusterView::empty(weft_cluster_base::ids::NodeId(1));
         Authenticator::over(ClusterView { registry, enforces_access: true, ..view })
     }
 

@@ -19,9 +19,9 @@ use futures::stream::FuturesUnordered;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use weft_batch::{EVENT_BYTES_MAX, parked};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{PartitionId, ShardId, TopicId};
-use weft_cluster::outbox::{Step, step};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
+use weft_cluster_events::outbox::{Step, step};
 use weft_host::Tasks;
 use weft_proto::internal::v1::OutboxRecord;
 use weft_proto::internal::v1::registry_command::Command;
@@ -147,7 +147,7 @@ impl OutboxRelay {
     }
 
     async fn change(&self, command: Command) -> Result<Outcome> {
-        let command = weft_cluster::registry::command(command);
+        let command = weft_cluster_registry::registry::command(command);
         let outcome = self.registry.propose(&self.caller, command, CHANGE_TIMEOUT).await.map_err(described)?;
         outcome.outcome.context("the registry returned an empty result")
     }

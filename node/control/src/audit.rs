@@ -8,8 +8,8 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::sleep;
 use weft_auth::AuditRecord;
 use weft_broker::sessions::SessionManager;
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::limits::EVENT_BYTES_MAX;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::limits::EVENT_BYTES_MAX;
 use weft_proto::internal::v1::CreateTopic;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, PublishRequest, Retry, publish_result};
@@ -155,7 +155,7 @@ mod tests {
 
     use tokio::sync::mpsc;
     use tokio_util::sync::CancellationToken;
-    use weft_cluster::ids::Millis;
+    use weft_cluster_base::ids::Millis;
     use weft_host::testing::MemoryDisk;
     use weft_proto::internal::v1::SetQuota;
     use weft_proto::v1::Quota;

@@ -39,7 +39,7 @@ pub use volatile::VolatileDisk;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 
 /// A boxed future, as the seam's methods return them.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

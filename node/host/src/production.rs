@@ -13,7 +13,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 
 use super::threads::{Runtimes, Threads};
 use super::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Stage, Work, Workers};

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 
 use weft_common::rng::SeededRng;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_cluster::clock::{Clocks, Judgement};
-use weft_cluster::ids::{Millis, NodeId};
+use weft_cluster_base::ids::{Millis, NodeId};
+use weft_cluster_membership::clock::{Clocks, Judgement};
 
 use super::peers::Link;
 use super::{Inner, Links};

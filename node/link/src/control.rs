@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prost::Message;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::{ControlRequest, ControlResponse, control_request, control_response};
 
 use super::{Lane, LinkError, Links};

@@ -9,7 +9,7 @@ use prost::Message;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_common::Backoff;
 use weft_proto::internal::v1::Hello;
 

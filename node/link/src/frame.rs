@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::VarInt;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 
 use super::{Inner, Lane, LinkError, Parts};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quinn::Connection;
 use rustls::pki_types::CertificateDer;
-use weft_cluster::ids::{Generation, NodeId};
+use weft_cluster_base::ids::{Generation, NodeId};
 use weft_proto::internal::v1::Hello;
 
 use super::{Me, Peer};

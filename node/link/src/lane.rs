@@ -15,7 +15,7 @@ use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_host::Stage;
 
 use super::frame::{Broken, COPIED_BYTES_MAX, FrameReader};

@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_cluster::ids::{Generation, NodeId, Start};
-use weft_cluster::lineage::Lineage;
+use weft_cluster_base::ids::{Generation, NodeId, Start};
+use weft_cluster_membership::lineage::Lineage;
 use weft_common::rng::SeededRng;
 
 use weft_host::{BoxFuture, Host, Tasks, Workers};
@@ -48,7 +48,7 @@ pub use frame::{FrameReceiver, FrameSender, count_frames};
 use metrics::Metrics;
 use peers::{Table, code};
 pub use starts::{StartHistory, StartStore, Starts};
-pub use weft_cluster::link::Verdict;
+pub use weft_cluster_membership::link::Verdict;
 
 /// The first byte of a bidirectional stream; the lane follows.
 const KIND_HELLO: u8 = 0;

@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 use weft_tls::{Certificate, CertificateMetrics};
 
 /// The peer's node name: as many values as the cluster has nodes.

@@ -11,7 +11,7 @@ use quinn::{Connection, VarInt};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 
 use super::lane::LaneClient;
 use super::metrics::PeerLabel;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ConnectionError, ConnectionStats, RecvStream, SendStream};
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::clock::ReadBacklog;
-use weft_cluster::link::{Because, Effect, End, Input, Liveness, Sight};
+use weft_cluster_membership::clock::ReadBacklog;
+use weft_cluster_membership::link::{Because, Effect, End, Input, Liveness, Sight};
 use weft_host::Stage;
 use weft_host::instants::{SHARED_EVERY, shared};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{SetOnce, watch};
-use weft_cluster::ids::{NodeId, Start};
-use weft_cluster::lineage::Lineage;
+use weft_cluster_base::ids::{NodeId, Start};
+use weft_cluster_membership::lineage::Lineage;
 
 use super::peers::{Refusal, code};
 use super::{Inner, Peer};

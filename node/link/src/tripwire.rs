@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_common::Backoff;
 
 use super::Inner;

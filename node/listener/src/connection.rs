@@ -13,7 +13,7 @@ use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
-use weft_cluster::connection_health::{ConnectionHealth, Limits, Seen, Verdict};
+use weft_cluster_routing::connection_health::{ConnectionHealth, Limits, Seen, Verdict};
 use weft_host::{Bundle, Stage, YieldOnce, hang_up};
 use weft_net::http2::{IoStats, MeteredIo, WriteBuffer};
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 use weft_proto::v1::ErrorCode;
 
 /// Whether a request is one of gRPC, or is refused as one: by its content type, or by a path as only gRPC has them,

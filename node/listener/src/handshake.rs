@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::uri::Scheme;
-use weft_cluster::connections::Via;
+use weft_cluster_base::connections::Via;
 use weft_host::{Connection, Io};
 use weft_tls::ServerTls;
 

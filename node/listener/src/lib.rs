@@ -42,7 +42,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use weft_auth::Authenticator;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_host::{
     AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionLimits, ConnectionPermit, Listener, Tasks, hang_up,
 };

@@ -7,8 +7,8 @@ use tonic::Status;
 use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
 use weft_api::{error, over, status};
 use weft_batch::{HEADERS_MAX, RESTORE_BATCHES_MAX};
-use weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX;
-use weft_cluster::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
+use weft_cluster_events::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
+use weft_cluster_registry::registry::limits::GROUPS_PER_TOPIC_MAX;
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
 

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderName, Request, Response};
-use weft_cluster::caller::{Caller, Trace};
+use weft_cluster_base::caller::{Caller, Trace};
 use weft_host::{Bundle, Stage};
 use weft_net::budget::MemoryGrant;
 use weft_net::http2::headers::request_bytes;

@@ -7,7 +7,7 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
 use tonic::Status;
 use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX};
-use weft_cluster::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
+use weft_cluster_events::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
 use weft_proto::v1::{AckFrame, NackFrame, PublishEvents};
 
 use super::message_limits::{HEAD_BYTES, Messages};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::policy::Outcome;
-use weft_cluster::route::{self, RetryPlan};
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::policy::Outcome;
+use weft_cluster_routing::route::{self, RetryPlan};
 
 use super::balancer::{Member, Rotation};
 use super::body::{BodySource, CallClient, ReplayableRequest};

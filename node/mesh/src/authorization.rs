@@ -1,10 +1,10 @@
 //! Checks a call against its caller's roles.
 
-use weft_cluster::access::{self, On};
-use weft_cluster::policy::CallTarget;
-use weft_cluster::registry::names;
-use weft_cluster::route;
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::policy::CallTarget;
+use weft_cluster_registry::registry::names;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route;
 use weft_proto::v1::{Error, Permission};
 
 use super::{CallProxy, CallSpec, Protocol};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
-use weft_cluster::ids::{InstanceId, NodeId};
-use weft_cluster::registry::Service;
-use weft_cluster::route::{self, Budget, Subsets};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::registry::Service;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::{self, Budget, Subsets};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
 

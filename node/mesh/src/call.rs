@@ -1,7 +1,7 @@
 //! The protocol-independent description of a call.
 
 use tokio::time::Instant;
-use weft_cluster::caller::{ANONYMOUS, Caller, Trace};
+use weft_cluster_base::caller::{ANONYMOUS, Caller, Trace};
 
 /// The target and options of a call. Its headers and body are passed separately.
 #[derive(Clone, Debug)]

@@ -1,9 +1,9 @@
 //! The checks that a call passes before it is routed: loops, quotas and revoked access.
 
 use tokio::time::Instant;
-use weft_cluster::caller::Proof;
-use weft_cluster::quota;
-use weft_cluster::registry::names::shown;
+use weft_cluster_base::caller::Proof;
+use weft_cluster_registry::registry::names::shown;
+use weft_cluster_routing::quota;
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::CallRouter;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use weft_cluster::errors::over;
+use weft_cluster_base::errors::over;
 use weft_net::endpoint::InstanceEndpoint;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;

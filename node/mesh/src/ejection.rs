@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::policy::Outcome;
-use weft_cluster::registry::Service;
-use weft_cluster::route::{self, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::policy::Outcome;
+use weft_cluster_registry::registry::Service;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::{self, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings};
 
 use super::balancer::{Member, Rotation};
 use super::instance_stats::InstanceStats;

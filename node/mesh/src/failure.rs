@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_cluster::errors::{error, over};
+use weft_cluster_base::errors::{error, over};
 use weft_proto::v1::{Error, ErrorCode};
 
 /// The reason why a call has no complete response.

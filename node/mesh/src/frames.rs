@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::InstanceId;
 use weft_link::Parts;
 use weft_proto::internal::v1::{
     CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, SlotRoute, call_answer,

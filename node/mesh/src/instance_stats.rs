@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-use weft_cluster::route::{self, Candidate, FailureRate, Latency};
+use weft_cluster_routing::route::{self, Candidate, FailureRate, Latency};
 
 use super::stats::InstanceMeter;
 

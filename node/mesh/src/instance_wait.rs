@@ -4,9 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
-use weft_cluster::errors::{error, over};
-use weft_cluster::route;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::errors::{error, over};
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route;
 use weft_proto::v1::{Error, ErrorCode, Retry};
 
 use super::body::CallClient;

@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use weft_cluster::errors::reason;
+use weft_cluster_base::errors::reason;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::{LabelLimiter, OTHER};
 

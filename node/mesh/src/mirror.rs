@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
-use weft_cluster::caller::Caller;
-use weft_cluster::policy::ResponseStatus;
-use weft_cluster::route;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::policy::ResponseStatus;
+use weft_cluster_routing::route;
 use weft_proto::internal::v1::CallHeader;
 use weft_proto::v1::CallResult;
 use weft_telemetry::GaugeGuard;

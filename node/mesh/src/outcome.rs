@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
-use weft_cluster::errors::reason;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::policy::{Outcome, ResponseStatus};
-use weft_cluster::registry::names;
+use weft_cluster_base::errors::reason;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::policy::{Outcome, ResponseStatus};
+use weft_cluster_registry::registry::names;
 use weft_proto::v1::{CallResult, ErrorCode};
 use weft_telemetry::TraceSpan;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use weft_cluster::caller::Trace;
-use weft_cluster::policy::ResponseStatus;
+use weft_cluster_base::caller::Trace;
+use weft_cluster_registry::policy::ResponseStatus;
 use weft_proto::internal::v1::{CallHeader, CallProtocol, InstanceRecord};
 
 use super::PoolContext;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
-use weft_cluster::registry::names;
-use weft_cluster::route::RetryPlan;
+use weft_cluster_registry::registry::names;
+use weft_cluster_routing::route::RetryPlan;
 use weft_telemetry::{GaugeGuard, SpanKind, TraceSpan};
 
 use super::attempt::{AttemptContext, AttemptEnd, AttemptState};

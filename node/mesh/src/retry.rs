@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::registry::names;
-use weft_cluster::route;
+use weft_cluster_registry::registry::names;
+use weft_cluster_routing::route;
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::Protocol;

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::route;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route;
 use weft_proto::internal::v1::DecisionRecord;
 use weft_proto::v1::Balance;
 
@@ -81,7 +81,7 @@ impl CallRouter {
     fn note(&self, view: &ClusterView, call: &CallSpec<'_>, text: String) {
         let service = route::service(view, call.namespace, call.service);
         let service = service.map_or(call.service, |service| &service.record().name).to_owned();
-        let namespace = weft_cluster::registry::names::namespace_or_default(call.namespace).to_owned();
+        let namespace = weft_cluster_registry::registry::names::namespace_or_default(call.namespace).to_owned();
         let trace = call.caller.trace.id().unwrap_or_default().to_owned();
         let method = if call.method.is_empty() { "-" } else { call.method }.to_owned();
         self.decisions.note(DecisionRecord { text, namespace, service, method, trace, ..DecisionRecord::default() });

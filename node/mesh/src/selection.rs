@@ -1,7 +1,7 @@
 //! Selects the instance for an attempt, among those that traffic policies allow.
 
-use weft_cluster::ids::InstanceId;
-use weft_cluster::route::{self, Availability};
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_routing::route::{self, Availability};
 use weft_common::rng;
 use weft_proto::v1::{Balance, Error};
 

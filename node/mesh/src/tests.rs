@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::AskDecisions;
 use weft_proto::v1::ErrorCode;
 

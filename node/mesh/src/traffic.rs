@@ -7,9 +7,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::policy::{CallPolicy, CallTarget};
-use weft_cluster::registry::{Service, names};
-use weft_cluster::route::{Availability, Fault, RoutedCall};
+use weft_cluster_registry::policy::{CallPolicy, CallTarget};
+use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_routing::route::{Availability, Fault, RoutedCall};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::authorization::is_reflection;

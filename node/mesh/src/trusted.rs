@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use weft_cluster::caller::{ANONYMOUS, Caller};
+use weft_cluster_base::caller::{ANONYMOUS, Caller};
 
 const PRINCIPAL: &str = "weft-principal";
 const SLOT: &str = "weft-slot";

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::policy::ResponseStatus;
+use weft_cluster_registry::policy::ResponseStatus;
 use weft_proto::v1::{CallResult, ErrorCode};
 
 use super::failure::CallError;

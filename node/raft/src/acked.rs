@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use weft_cluster::ids::NodeId;
-use weft_cluster::quorum::is_quorum;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_membership::quorum::is_quorum;
 
 use super::types::Membership;
 

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::io;
 
 use bytes::Bytes;
-use weft_cluster::ids::{LogPosition, NodeId};
+use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_host::BoxFuture;
 
 use super::{Manifest, PinnedSnapshot, StateMachine};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_cluster::ids::RaftGroup;
+use weft_cluster_base::ids::RaftGroup;
 
 /// A snapshot's files may take this long to travel.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);

@@ -9,7 +9,7 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
-use weft_cluster::ids::{LogPosition, NodeId};
+use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_proto::internal::v1 as wire;
 
 use super::types::{

@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use weft_cluster::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
-use weft_cluster::quiescence::Quiescence;
+use weft_cluster_base::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
+use weft_cluster_membership::quiescence::Quiescence;
 
 use super::acked::Acked;
 use super::convert::position;

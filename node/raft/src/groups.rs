@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weft_cluster::ids::{LogPosition, NodeId, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup};
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
 use weft_link::{Links, Parts as Frame};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};

@@ -6,7 +6,7 @@
 use std::io;
 
 use bytes::Bytes;
-use weft_cluster::ids::{Epoch, LogPosition, NodeId};
+use weft_cluster_base::ids::{Epoch, LogPosition, NodeId};
 use weft_host::BoxFuture;
 
 mod acked;

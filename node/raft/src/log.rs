@@ -194,7 +194,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use weft_cluster::ids::{LogPosition, RaftGroup};
+    use weft_cluster_base::ids::{LogPosition, RaftGroup};
     use weft_host::Tasks;
     use weft_host::testing::{MemoryDisk, TestHost};
     use weft_storage::{Storage, StorageConfig};

@@ -9,7 +9,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 
 use super::any::{AnyMachine, Made as Staged};
 use super::convert::{log_id, position, stored_from_bytes, stored_to_bytes};
@@ -307,7 +307,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use weft_cluster::ids::LogPosition;
+    use weft_cluster_base::ids::LogPosition;
 
     use super::*;
     use crate::{PinnedSnapshot, StateMachine};

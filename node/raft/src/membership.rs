@@ -8,8 +8,8 @@ use std::pin::pin;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
-use weft_cluster::ids::NodeId;
-use weft_cluster::quorum::Members;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_membership::quorum::Members;
 
 use super::types::ReplicaAddress;
 use super::{RaftReplica, offline};

@@ -1,14 +1,14 @@
 //! What the Raft groups of this node count, and which of them may not be used.
 
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::exponential_buckets;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
-use weft_cluster::ids::RaftGroup;
+use weft_cluster_base::ids::RaftGroup;
 
 /// Metrics of all groups of this node. Cheap to clone.
 #[derive(Clone, Debug)]

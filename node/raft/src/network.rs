@@ -17,7 +17,7 @@ use openraft::raft::{
 };
 use prost::Message;
 use tokio::sync::{SetOnce, watch};
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;

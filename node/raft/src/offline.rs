@@ -7,8 +7,8 @@ use std::io;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
-use weft_cluster::ids::{LogPosition, NodeId};
-use weft_cluster::quorum::Members;
+use weft_cluster_base::ids::{LogPosition, NodeId};
+use weft_cluster_membership::quorum::Members;
 use weft_storage::{GroupLog, LogEntry};
 
 use super::convert::{payload_from_bytes, payload_to_bytes, stored_from_bytes};

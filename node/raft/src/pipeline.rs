@@ -50,7 +50,7 @@ pub(crate) mod tests {
     use futures::channel::{mpsc, oneshot};
     use openraft::EntryPayload;
     use openraft::impls::leader_id_std::LeaderId;
-    use weft_cluster::ids::LogPosition;
+    use weft_cluster_base::ids::LogPosition;
 
     use super::*;
     use crate::convert::log_id;

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::raft::AppendEntriesResponse;
-use weft_cluster::ids::LogPosition;
+use weft_cluster_base::ids::LogPosition;
 
 use super::convert::log_id;
 use super::network::Failure;

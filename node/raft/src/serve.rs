@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse};
 use prost::Message;
-use weft_cluster::ids::{LogPosition, NodeId, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup};
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;

@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use tokio::time::timeout;
-use weft_cluster::ids::{Epoch, NodeId};
+use weft_cluster_base::ids::{Epoch, NodeId};
 
 use super::group::stopped;
 use super::network::Client;

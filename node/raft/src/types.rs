@@ -13,7 +13,7 @@ use openraft_rt_tokio::TokioRuntime;
 use prost::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 
 use super::any::Made;
 use super::ticks;

@@ -3,20 +3,20 @@
 //! [`RegistryHandle`] proposes commands and reads the state from any node. A node either holds a replica of the registry or follows the
 //! log of one. This crate combines that state with membership and shard leadership into the `ClusterView` that all other crates read.
 
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::error;
-use weft_cluster::ids::{Generation, Millis, NodeId};
-use weft_cluster::registry::{State, is_present};
-use weft_cluster::view::{ClusterView, Member};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{Generation, Millis, NodeId};
+use weft_cluster_registry::registry::{State, is_present};
+use weft_cluster_registry::view::{ClusterView, Member};
 use weft_link::Links;
 use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome, WatchEntry};
 use weft_proto::v1;

@@ -1,4 +1,4 @@
-//! The registry's state machine: `weft_cluster::registry::State`, saved in checkpoints and published after each run of entries.
+//! The registry's state machine: `weft_cluster_registry::registry::State`, saved in checkpoints and published after each run of entries.
 
 use parking_lot::Mutex;
 use std::io;
@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
-use weft_cluster::ids::{LogPosition, NodeId};
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::{LogPosition, NodeId};
+use weft_cluster_registry::registry::State;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     RegistryCheckpoint, RegistryEntry, RegistryOutcome, RegistryState, StoredMembership, WatchEntry,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use weft_cluster::ids::{Epoch, NodeId, ShardId};
-use weft_cluster::view::Owner;
+use weft_cluster_base::ids::{Epoch, NodeId, ShardId};
+use weft_cluster_registry::view::Owner;
 use weft_proto::internal::v1::OwnedNotice;
 
 /// The leader of each shard.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::{error, not_owner};
-use weft_cluster::ids::NodeId;
-use weft_cluster::registry::{IDS, migrate_group};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::{error, not_owner};
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::registry::{IDS, migrate_group};
 use weft_link::LinkError;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
@@ -251,7 +251,7 @@ async fn read_index_here(registry: &RegistryHandle) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::registry::command;
+    use weft_cluster_registry::registry::command;
     use weft_proto::internal::v1::{DeleteTopic, RemoveInstance};
 
     use super::*;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_cluster::edge;
-use weft_cluster::registry::State;
-use weft_cluster::view::ClusterView;
+use weft_cluster_control::edge;
+use weft_cluster_registry::registry::State;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::watch_response::Item;
 use weft_proto::internal::v1::{WatchEntry, WatchResponse};
 
@@ -146,7 +146,7 @@ mod tests {
         let mut answers = Answers::default();
         answers.publish(1, entries(1..=1));
         let newest = state(1);
-        let view = Arc::new(ClusterView::empty(weft_cluster::ids::NodeId(1)));
+        let view = Arc::new(ClusterView::empty(weft_cluster_base::ids::NodeId(1)));
         for next in [0, 1] {
             let one = answers.since(next, &newest).0;
             let other = answers.since(next, &newest).0;

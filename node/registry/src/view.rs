@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
-use weft_cluster::edge;
-use weft_cluster::ids::{Millis, NodeId, ShardId};
-use weft_cluster::view::{ClusterView, Member, MemberState, Owner};
+use weft_cluster_base::ids::{Millis, NodeId, ShardId};
+use weft_cluster_control::edge;
+use weft_cluster_registry::view::{ClusterView, Member, MemberState, Owner};
 use weft_host::Host;
 use weft_link::{Verdict, Verdicts};
 

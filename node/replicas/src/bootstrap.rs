@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use weft_cluster::errors::error;
-use weft_cluster::ids::{NodeId, RaftGroup};
-use weft_cluster::registry::{self, State};
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{NodeId, RaftGroup};
+use weft_cluster_registry::registry::{self, State};
 use weft_link::{LinkError, Verdict, Verdicts};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
@@ -195,7 +195,7 @@ async fn registers_alone(context: &Context) -> bool {
 
 /// Returns the error with which a node exits if the registry rejects it.
 fn exit_message(rejection: &v1::Error) -> String {
-    format!("{}: {}", weft_cluster::errors::reason(rejection.code()), rejection.message)
+    format!("{}: {}", weft_cluster_base::errors::reason(rejection.code()), rejection.message)
 }
 
 /// Says what is in the way: for information as long as that is how a start goes, as a warning after.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::RaftGroup;
-use weft_cluster::registry::limits::{REPLICATION_MAX, SHARDS_MAX};
+use weft_cluster_base::ids::RaftGroup;
+use weft_cluster_registry::registry::limits::{REPLICATION_MAX, SHARDS_MAX};
 use weft_raft::RaftGroupConfig;
 
 /// Timeouts and limits of the Raft groups.

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
-use weft_cluster::errors::error;
-use weft_cluster::ids::{Generation, NodeId};
-use weft_cluster::registry::{State, start_of};
-use weft_cluster::view::{ClusterView, Member};
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_registry::registry::{State, start_of};
+use weft_cluster_registry::view::{ClusterView, Member};
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::NodeRecord;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_cluster::edge::Missed;
-use weft_cluster::ids::NodeId;
-use weft_cluster::registry::{command, gossips, is_present};
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_control::edge::Missed;
+use weft_cluster_registry::registry::{command, gossips, is_present};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 

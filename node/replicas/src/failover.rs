@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::election::Survivor;
-use weft_cluster::failover::{Change, Deaths, Elections, Input};
-use weft_cluster::ids::{Generation, LogPosition, NodeId, RaftGroup};
+use weft_cluster_base::ids::{Generation, LogPosition, NodeId, RaftGroup};
+use weft_cluster_membership::election::Survivor;
+use weft_cluster_membership::failover::{Change, Deaths, Elections, Input};
 use weft_common::rng::SeededRng;
 use weft_link::{Verdict, Verdicts};
 use weft_proto::internal::v1::control_request::Request;

@@ -19,19 +19,19 @@ pub mod recover;
 mod tests;
 mod transfer;
 
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::{error, not_owner};
-use weft_cluster::ids::{Epoch, NodeId, RaftGroup, ShardId};
-use weft_cluster::operate::Leader;
-use weft_cluster::view::Member;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::{error, not_owner};
+use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
+use weft_cluster_registry::operate::Leader;
+use weft_cluster_registry::view::Member;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use weft_cluster::ids::{LogPosition, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, RaftGroup};
 use weft_raft::{AnyMachine, Machines, RaftGroupConfig, Started};
 use weft_registry::{RegistryHandle, RegistryReplica};
 use weft_shard::ShardManager;

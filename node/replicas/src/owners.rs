@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::Owner;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::view::Owner;
 use weft_host::instants::interval;
 use weft_link::Verdict;
 use weft_proto::internal::v1::control_request::Request;

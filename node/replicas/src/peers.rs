@@ -1,8 +1,8 @@
 //! Handlers for peer requests to this node's replicas.
 
 use bytes::Bytes;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{NodeId, RaftGroup};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_link::{LinkStream, Parts as Frame};
 use weft_proto::internal::v1::{
     Found, LogEnds, LogEndsAnswer, OwnedNotice, ProbeAnswer, RegistryCommand, RegistryOutcome,

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::ids::{NodeId, RaftGroup, ShardId};
-use weft_cluster::placement::{Membership, Move, next_move};
-use weft_cluster::reconcile::{
+use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
+use weft_cluster_control::reconcile::{
     Absences, Founding, Repair, Repairs, Seated, Successions, is_left_over, plan_seats, plan_shards, replica_on,
     spares, wanted,
 };
-use weft_cluster::registry::{self, State};
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::placement::{Membership, Move, next_move};
+use weft_cluster_registry::registry::{self, State};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMoved};

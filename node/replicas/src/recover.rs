@@ -7,10 +7,10 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::{Generation, LogPosition, NodeId, RaftGroup, ShardId};
-use weft_cluster::quorum::{Members, is_quorum};
-use weft_cluster::recovery::{Fate, Survivor, fates, next_cluster};
-use weft_cluster::registry::{self, State};
+use weft_cluster_base::ids::{Generation, LogPosition, NodeId, RaftGroup, ShardId};
+use weft_cluster_membership::quorum::{Members, is_quorum};
+use weft_cluster_membership::recovery::{Fate, Survivor, fates, next_cluster};
+use weft_cluster_registry::registry::{self, State};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use weft_cluster::ids::{Epoch, NodeId, RaftGroup};
-use weft_cluster::reconcile::{Successions, Voter, next_to_ask, successor};
-use weft_cluster::registry::State;
-use weft_cluster::view::{ClusterView, Owner};
+use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup};
+use weft_cluster_control::reconcile::{Successions, Voter, next_to_ask, successor};
+use weft_cluster_registry::registry::State;
+use weft_cluster_registry::view::{ClusterView, Owner};
 use weft_raft::RaftReplica;
 
 use super::Context;

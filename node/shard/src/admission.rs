@@ -5,14 +5,15 @@ use std::sync::Arc;
 use prost::Message;
 use tokio::sync::oneshot;
 use weft_batch::{Batch, Compression};
-use weft_cluster::errors::error;
-use weft_cluster::errors::over;
-use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
-use weft_cluster::rejections::{
+use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster_events::rejections::{
     bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, outcome_unknown, overloaded,
 };
-use weft_cluster::shard::{Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_shard};
-use weft_cluster::view::ClusterView;
+use weft_cluster_events::shard::{
+    Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_shard,
+};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, Sequencing, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
@@ -141,7 +142,7 @@ fn check(
     }
     // Replicas of earlier releases cannot parse the dead-letter copy of an event of the maximum size.
     if batch.record_bytes_max() as usize > weft_batch::EVENT_BYTES_MAX + weft_batch::TIME_BYTES_MAX {
-        view.registry.knows(weft_cluster::outbox::DEAD_LETTERS_LEVEL)?;
+        view.registry.knows(weft_cluster_events::outbox::DEAD_LETTERS_LEVEL)?;
     }
     let header = batch.header();
     if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {

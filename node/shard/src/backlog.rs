@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_batch::Header;
-use weft_cluster::flow;
-use weft_cluster::ids::{GroupId, Millis, PartitionId, ShardId, TopicId};
+use weft_cluster_base::ids::{GroupId, Millis, PartitionId, ShardId, TopicId};
+use weft_cluster_events::flow;
 use weft_proto::internal::v1::FlowCounts;
 
 use super::ShardManager;
@@ -84,10 +84,10 @@ impl ShardManager {
 
 fn places(replica: &ShardReplica) -> Vec<GroupPartition> {
     let state = replica.state();
-    let of_partition = |(id, partition): (PartitionId, &weft_cluster::shard::Partition)| {
+    let of_partition = |(id, partition): (PartitionId, &weft_cluster_events::shard::Partition)| {
         let start = partition.start().0;
         let end = partition.end().0;
-        let place = |(group, state): (GroupId, &weft_cluster::shard::Group)| {
+        let place = |(group, state): (GroupId, &weft_cluster_events::shard::Group)| {
             let next = state.cursor.acked_below().max(start);
             let lag = end.saturating_sub(next).saturating_sub(state.cursor.acked_above());
             GroupPartition { at: (id, group), next, lag }

@@ -1,12 +1,12 @@
 //! The tail cache: recently committed batches of partitions with live readers, which reach subscribers without a disk read.
 
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use weft_cluster::ids::PartitionId;
+use weft_cluster_base::ids::PartitionId;
 
 /// A stored batch in memory, in the two parts in which it was stamped.
 pub(super) struct TailBatch {
@@ -138,7 +138,7 @@ impl Tails {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::ids::TopicId;
+    use weft_cluster_base::ids::TopicId;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Log compaction: one task on every replica rewrites segments up to the offset that the shard's state specifies.
 //!
-//! `weft_cluster::retention::compaction` says what stays, the storage writes it. How far that has come is kept with the state, so that a
+//! `weft_cluster_base::retention::compaction` says what stays, the storage writes it. How far that has come is kept with the state, so that a
 //! node goes on where it was.
 
 use std::io;
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError};
-use weft_cluster::ids::{Offset, PartitionId};
-use weft_cluster::retention::compaction::{Newest, join_bytes};
-use weft_cluster::shard::Compaction;
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_base::retention::compaction::{Newest, join_bytes};
+use weft_cluster_events::shard::Compaction;
 use weft_host::instants::interval;
 use weft_storage::Rewrite;
 

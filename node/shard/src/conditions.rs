@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 use weft_batch::{Batch, key_hash};
-use weft_cluster::ids::PartitionId;
-use weft_cluster::key_index::{KeyDigest, check_conditional, holds};
-use weft_cluster::rejections::{bad_batch, elsewhere, invalid};
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::key_index::{KeyDigest, check_conditional, holds};
+use weft_cluster_events::rejections::{bad_batch, elsewhere, invalid};
 use weft_proto::internal::v1::ConditionVerdict;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode};
 

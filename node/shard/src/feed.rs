@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender};
 use weft_batch::{Batch, BatchError, Header};
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::error;
-use weft_cluster::filter::Filter;
-use weft_cluster::ids::{NodeId, PartitionId, TopicId};
-use weft_cluster::rejections;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::filter::Filter;
+use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{
     DeliverOpen, DeliverRequest, DeliverResponse, GroupMember, ObserverStat, deliver_request, deliver_response,
 };

@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_cluster::ids::{NodeId, Offset, PartitionId, RaftGroup, TopicId};
+use weft_cluster_base::ids::{NodeId, Offset, PartitionId, RaftGroup, TopicId};
 use weft_link::{Lane, LinkStream, Links};
 use weft_proto::internal::v1::FetchRequest;
 use weft_storage::{SegmentInfo, Staging, Storage};

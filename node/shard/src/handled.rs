@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::Instant;
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::error;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::rejections;
-use weft_cluster::shard::Outcomes;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::Outcomes;
 use weft_proto::internal::v1::{AwaitHandled, AwaitHandledAnswer, HandledTold, Range};
 use weft_proto::v1::{Error, ErrorCode, Handled};
 

@@ -39,19 +39,19 @@ mod kafka_groups;
 mod outbox;
 mod read_query;
 
-use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::watch;
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::reason;
-use weft_cluster::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
-use weft_cluster::shard::Appended;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::reason;
+use weft_cluster_base::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
+use weft_cluster_events::shard::Appended;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
 use weft_link::Links;
 use weft_proto::internal::v1::{
@@ -242,7 +242,7 @@ impl ShardManager {
         let shard = append.shard;
         let replica = self.replica(ShardId(shard));
         let admit = |replica| Stage::Owner.run(|| admission::append(&replica, append));
-        match replica.ok_or_else(|| weft_cluster::rejections::elsewhere(None)).and_then(admit) {
+        match replica.ok_or_else(|| weft_cluster_events::rejections::elsewhere(None)).and_then(admit) {
             Ok(outcome) => match self.inner.shared.tracer.follow(&caller.trace, SpanKind::Internal, || "append".into())
             {
                 Some(span) => Box::pin(async move {
@@ -359,20 +359,23 @@ impl ShardManager {
         let view = self.inner.shared.view();
         let topic = TopicId(open.topic);
         let mut shards = open.partitions.iter().map(|index| view.shard_of(PartitionId { topic, index: *index }));
-        let first =
-            shards.next().ok_or_else(|| weft_cluster::rejections::invalid("a deliver stream names no partition"))?;
-        let shard = first.ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
+        let first = shards
+            .next()
+            .ok_or_else(|| weft_cluster_events::rejections::invalid("a deliver stream names no partition"))?;
+        let shard = first.ok_or_else(|| weft_cluster_events::rejections::elsewhere(None))?;
         if shards.any(|other| other != Some(shard)) {
-            return Err(weft_cluster::rejections::invalid("a deliver stream names partitions of several shards"));
+            return Err(weft_cluster_events::rejections::invalid(
+                "a deliver stream names partitions of several shards",
+            ));
         }
-        let replica = self.replica(shard).ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
+        let replica = self.replica(shard).ok_or_else(|| weft_cluster_events::rejections::elsewhere(None))?;
         replica.acting()?;
         Ok(replica)
     }
 
     fn replica_of(&self, partition: PartitionId) -> Result<Arc<ShardReplica>, v1::Error> {
         let shard = self.inner.shared.view().shard_of(partition);
-        shard.and_then(|shard| self.replica(shard)).ok_or_else(|| weft_cluster::rejections::elsewhere(None))
+        shard.and_then(|shard| self.replica(shard)).ok_or_else(|| weft_cluster_events::rejections::elsewhere(None))
     }
 
     fn replica(&self, shard: ShardId) -> Option<Arc<ShardReplica>> {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_cluster::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, ShardId, TopicId};
-use weft_cluster::shard::{AppendResult, Outcome, State};
+use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, ShardId, TopicId};
+use weft_cluster_events::shard::{AppendResult, Outcome, State};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     GroupStat, PartitionStat, SegmentFile, ShardEntry, ShardState, SnapshotManifest, StoredMembership,
@@ -306,7 +306,7 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
     let state = replica.state();
     let partition = state.shard.partition(id)?;
     let redrives = state.shard.redrives();
-    let group = |(group, state): (weft_cluster::ids::GroupId, &weft_cluster::shard::Group)| GroupStat {
+    let group = |(group, state): (weft_cluster_base::ids::GroupId, &weft_cluster_events::shard::Group)| GroupStat {
         group: group.0,
         acked_below: state.cursor.acked_below(),
         acked_above: state.cursor.acked_above(),

@@ -2,8 +2,8 @@
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
 use prometheus_client::registry::Registry;
-use weft_cluster::flow::Timed;
-use weft_cluster::shard::Trimmed;
+use weft_cluster_events::flow::Timed;
+use weft_cluster_events::shard::Trimmed;
 
 use super::kafka_groups::KafkaGroupMetrics;
 use super::state_gauges::Gauges;

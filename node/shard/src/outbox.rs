@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use weft_batch::{Batch, BatchError};
-use weft_cluster::ids::{PartitionId, ShardId};
-use weft_cluster::rejections;
+use weft_cluster_base::ids::{PartitionId, ShardId};
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{OutboxRecord, OutboxRoute, OutboxSent};
 use weft_proto::v1::Error;
 

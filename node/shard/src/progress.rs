@@ -1,6 +1,6 @@
 //! End offsets and group cursors for periodic sampling.
 
-use weft_cluster::ids::PartitionId;
+use weft_cluster_base::ids::PartitionId;
 use weft_proto::internal::v1::{GroupStat, PartitionStat};
 
 use crate::ShardManager;

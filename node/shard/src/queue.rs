@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
-use weft_cluster::ids::PartitionId;
-use weft_cluster::shard::{Appended, Refusal};
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::shard::{Appended, Refusal};
 use weft_proto::internal::v1::{
     AckCommand, Awaited, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, RestoreCommand, Skipped,
     TimedCommands, TrimPartition,
@@ -433,7 +433,7 @@ impl Drop for QueueSlot {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::ids::TopicId;
+    use weft_cluster_base::ids::TopicId;
 
     use super::*;
 

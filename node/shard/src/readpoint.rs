@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::timeout;
-use weft_cluster::ids::Epoch;
-use weft_cluster::rejections;
+use weft_cluster_base::ids::Epoch;
+use weft_cluster_events::rejections;
 use weft_proto::v1::Error;
 
 use super::replica::ShardReplica;

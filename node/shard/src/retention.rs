@@ -1,7 +1,7 @@
 //! Retention: one task per shard periodically deletes expired events while this node leads it. The task also sets how far partitions
 //! are compacted; see `compaction`.
 //!
-//! It only says what is there: `weft_cluster::retention` decides, and the owner has that committed, so that all replicas do the same.
+//! It only says what is there: `weft_cluster_base::retention` decides, and the owner has that committed, so that all replicas do the same.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use weft_batch::Header;
-use weft_cluster::ids::{Millis, Offset, PartitionId};
-use weft_cluster::rejections;
-use weft_cluster::retention::{self, Segment, compaction};
+use weft_cluster_base::ids::{Millis, Offset, PartitionId};
+use weft_cluster_base::retention::{self, Segment, compaction};
+use weft_cluster_events::rejections;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::TrimPartition;
 use weft_proto::v1::{Error, Retention};

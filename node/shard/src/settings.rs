@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use weft_cluster::ids::{GroupId, PartitionId, ScheduleId, ShardId, TopicId};
-use weft_cluster::registry::{self, place_of};
-use weft_cluster::shard::{Partition, State};
+use weft_cluster_base::ids::{GroupId, PartitionId, ScheduleId, ShardId, TopicId};
+use weft_cluster_events::shard::{Partition, State};
+use weft_cluster_registry::registry::{self, place_of};
 use weft_proto::internal::v1::{
     DropGroup, DropTopic, GroupRecord, PutGroup, PutPartition, PutSchedule, ShardEntry, TopicRecord,
 };
@@ -108,8 +108,8 @@ fn drop_schedules(entry: &mut ShardEntry, registry: &registry::State, state: &St
 mod tests {
     use std::ops::RangeInclusive;
 
-    use weft_cluster::ids::LogPosition;
-    use weft_cluster::shard::Outcome;
+    use weft_cluster_base::ids::LogPosition;
+    use weft_cluster_events::shard::Outcome;
     use weft_proto::internal::v1::RegistryState;
 
     use super::*;

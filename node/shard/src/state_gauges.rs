@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_cluster::shard::State;
+use weft_cluster_events::shard::State;
 
 /// One gauge for each limit. Cheap to clone.
 #[derive(Clone, Default)]

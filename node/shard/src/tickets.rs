@@ -1,10 +1,10 @@
 //! Looks up and cancels delayed events by ticket.
 
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::error;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::rejections;
-use weft_cluster::shard::{Ended, Ticket};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::{Ended, Ticket};
 use weft_proto::internal::v1::{AskTicket, TimedCommands};
 use weft_proto::v1::{self, Error, ErrorCode, TicketState};
 

@@ -12,8 +12,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use weft_cluster::ids::{GroupId, TopicId};
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_cluster_registry::registry::State;
 use weft_proto::v1::GroupFlow;
 use weft_telemetry::{LabelLimiter, OTHER};
 
@@ -260,7 +260,7 @@ impl Topics {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::flow;
+    use weft_cluster_events::flow;
     use weft_proto::internal::v1::FlowCounts;
 
     use super::*;

@@ -1,9 +1,9 @@
 //! The cluster view as JSON, for debugging. IDs are hex strings, because JSON numbers would lose their last digits.
 
 use serde_json::{Value, json};
-use weft_cluster::ids::{InstanceId, NodeId, ShardId};
-use weft_cluster::registry::Service;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{InstanceId, NodeId, ShardId};
+use weft_cluster_registry::registry::Service;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::ReplicaRecord;
 
 pub(super) fn view(view: &ClusterView) -> Value {

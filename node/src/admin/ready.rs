@@ -1,8 +1,8 @@
 //! The readiness check behind `/readyz`.
 
-use weft_cluster::ids::{NodeId, ShardId};
-use weft_cluster::operate::Leader;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{NodeId, ShardId};
+use weft_cluster_registry::operate::Leader;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::ShardRecord;
 
 use super::LocalReplicas;

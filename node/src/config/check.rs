@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 
 use super::Config;
 

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
-
-use weft_cluster::registry::limits::FEATURE_LEVEL;
+use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 use weft_host::threads::Threads;
 
 /// The zone of nodes that name none.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::registry::check_put;
-use weft_cluster::registry::names::{self, THRIFT};
+use weft_cluster_registry::registry::check_put;
+use weft_cluster_registry::registry::names::{self, THRIFT};
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
 use weft_proto::v1::HealthCheck;
 

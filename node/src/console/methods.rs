@@ -4,7 +4,7 @@ use prost_reflect::MethodDescriptor;
 use tonic::metadata::MetadataMap;
 use weft_api::error;
 use weft_api::reflection::{DescribeError, DescriptorCache, GrpcChannel};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_console::Method;
 use weft_proto::v1::{Error, ErrorCode};
 

@@ -22,9 +22,10 @@ use weft_auth::Authenticator;
 use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::registry::names::{ALL_NAMESPACES, namespace_or_default};
-use weft_cluster::{operate, ownership};
+use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_registry::operate;
+use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
+use weft_cluster_routing::ownership;
 use weft_console::{
     Answer, Backend, Browse, Calls, Method, Reply, SAMPLE_INTERVAL, Sample, Scan, Scanned, Stored, Totals, Visitor,
 };

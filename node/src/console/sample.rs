@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_broker::forward::Forwarder;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::registry::{State, dead_letter_topic};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_registry::registry::{State, dead_letter_topic};
+use weft_cluster_registry::view::ClusterView;
 use weft_console::{GroupProgress, GroupSample, Sample};
 use weft_proto::internal::v1::{GroupRecord, PartitionStat, TopicRecord};
 

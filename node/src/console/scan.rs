@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, SubscriptionOpener, event};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_console::{Scan, Scanned, Stored};
 use weft_proto::v1::{Error, StartAt, SubscribeOpen};
 

@@ -14,8 +14,8 @@ mod tests;
 
 use std::fmt;
 
-use weft_cluster::ids::LogPosition;
-use weft_cluster::registry::{State, command};
+use weft_cluster_base::ids::LogPosition;
+use weft_cluster_registry::registry::{State, command};
 use weft_proto::internal::v1::RegistryEntry;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;

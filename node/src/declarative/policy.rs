@@ -1,6 +1,6 @@
 //! The text form of call policies. Keys are the field names of `weft.v1.Policy`, without their units.
 
-use weft_cluster::policy::{parse_subset, subset_name};
+use weft_cluster_registry::policy::{parse_subset, subset_name};
 use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, HeaderRoute, KeyOwnership, Mirror, OutlierDetection, Policy, RateLimit,
     RetryPolicy, SplitTarget, Subset, ZonePreference,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use humantime_serde::re::humantime;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 
 use super::{Section, Setting, SettingError, Value, read_section, write_section};
 use crate::config::nearest_key;

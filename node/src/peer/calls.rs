@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_host::BoxFuture;
 use weft_link::{LinkStream, Parts};
 use weft_mesh::{CallProxy, Http1Pool, Http2Pool, ThriftPool};

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 use weft_api::error;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
 use weft_link::Parts;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;

@@ -1,7 +1,7 @@
 //! Serves stateless reads of partitions that this node leads. Each has its own stream, so that the peer can cancel it.
 
 use prost::Message;
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_link::LinkStream;
 use weft_proto::internal::v1::ReadQuery;
 use weft_shard::ShardManager;

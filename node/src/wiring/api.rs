@@ -7,7 +7,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
 use weft_auth::{AuditLog, AuditRecord, Authenticator};
 use weft_broker::sessions::SessionManager;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_control::audit::AuditPublisher;
 use weft_control::metadata::backups::BackupAdmin;
 use weft_control::metadata::cluster::ClusterAdmin;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_control::metadata::kafka_groups::KafkaLagExporter;
 use weft_frontend_kafka::{KafkaBackends, KafkaListener, KafkaSockets};
 use weft_net::budget::MemoryBudget;

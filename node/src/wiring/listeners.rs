@@ -6,7 +6,7 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 use tonic::service::Routes;
 use weft_api::reflection::DescriptorCache;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_console::Console;
 use weft_frontend_grpc::backups::BackupsService;
 use weft_frontend_grpc::cluster::ClusterService;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use tokio::sync::watch;
 use weft_auth::AccessMode;
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_link::{Links, StartHistory, StartStore, Starts};
 use weft_registry::RegistryHandle;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use weft_cluster::ids::LogPosition;
+use weft_cluster_base::ids::LogPosition;
 
 use super::group::StoredReplica;
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef};

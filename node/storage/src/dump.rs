@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use serde::Serialize;
-use weft_cluster::ids::{LogPosition, Offset, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
 
 use super::meta::group_dir;
 use super::recovery::{self, LoadedGroup};

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_cluster::ids::{LogPosition, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, RaftGroup};
 
 use super::envelope::invalid;
 use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};

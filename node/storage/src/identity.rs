@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::{Generation, NodeId, Start};
-use weft_cluster::lineage::Lineage;
+use weft_cluster_base::ids::{Generation, NodeId, Start};
+use weft_cluster_membership::lineage::Lineage;
 
 use super::envelope::{self, Magic};
 use weft_host::{Disk, Host};

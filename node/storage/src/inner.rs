@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use weft_cluster::ids::{NodeId, RaftGroup, Start};
-use weft_cluster::lineage::Lineage;
+use weft_cluster_base::ids::{NodeId, RaftGroup, Start};
+use weft_cluster_membership::lineage::Lineage;
 
 use super::checkpoint::{self, Checkpoints};
 use super::files::Files;

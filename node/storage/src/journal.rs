@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use weft_cluster::ids::LogPosition;
+use weft_cluster_base::ids::LogPosition;
 use weft_host::Stage;
 
 use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};

@@ -38,8 +38,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use weft_cluster::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, Start};
-use weft_cluster::retention;
+use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, Start};
+use weft_cluster_base::retention;
 
 pub use config::StorageConfig;
 pub use dump::{DumpReport, dump};

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::{LogPosition, PartitionId, RaftGroup, TopicId};
+use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup, TopicId};
 
 use super::StoredVote;
 use super::envelope::{self, Magic};

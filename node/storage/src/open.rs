@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_cluster::ids::{Offset, RaftGroup};
+use weft_cluster_base::ids::{Offset, RaftGroup};
 
 use super::envelope;
 use super::files::Files;

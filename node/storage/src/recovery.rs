@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use weft_cluster::ids::{LogPosition, Offset, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
 
 use super::StoredVote;
 use super::frame::{Frame, JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};

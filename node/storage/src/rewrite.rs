@@ -11,7 +11,7 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
 use weft_batch::{Batch, BatchError, HEADER_BYTES, Header};
-use weft_cluster::ids::{Offset, PartitionId};
+use weft_cluster_base::ids::{Offset, PartitionId};
 
 use super::envelope::invalid;
 use super::segment::{Extent, Segment};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_batch::{HEADER_BYTES, Header};
-use weft_cluster::ids::{Offset, PartitionId};
+use weft_cluster_base::ids::{Offset, PartitionId};
 
 use super::SegmentInfo;
 use super::envelope::invalid;

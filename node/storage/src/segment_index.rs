@@ -1,7 +1,7 @@
 //! The sparse in-memory index of a segment, by offset and by event time.
 
 use weft_batch::Header;
-use weft_cluster::ids::Offset;
+use weft_cluster_base::ids::Offset;
 
 /// A block covers at least this many bytes of the file, except for the last block.
 pub(super) const INDEX_EVERY_BYTES: u64 = 32 << 10;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_batch::{HEADER_BYTES, Header};
-use weft_cluster::ids::{Offset, PartitionId};
-use weft_cluster::retention;
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_base::retention;
 
 use super::envelope::invalid;
 use super::files::Files;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_cluster::ids::{LogPosition, Offset, PartitionId};
+use weft_cluster_base::ids::{LogPosition, Offset, PartitionId};
 
 use super::envelope::invalid;
 use super::group::StoredReplica;

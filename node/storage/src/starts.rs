@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use weft_cluster::ids::{NodeId, Start};
+use weft_cluster_base::ids::{NodeId, Start};
 
 use super::envelope::{self, Magic};
 use weft_host::Disk;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use weft_batch::{Batch, HEADER_BYTES, Limits, Packer, Stamp};
-use weft_cluster::ids::{Generation, TopicId};
+use weft_cluster_base::ids::{Generation, TopicId};
 use weft_proto::v1::Event;
 
 use parking_lot::Mutex;

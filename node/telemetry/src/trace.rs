@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
-use weft_cluster::caller::Trace;
+use weft_cluster_base::caller::Trace;
 use weft_host::Host;
 use weft_proto::opentelemetry::proto::common::v1::{AnyValue, KeyValue, any_value};
 use weft_proto::opentelemetry::proto::trace::v1::{

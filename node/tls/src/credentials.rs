@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, RootCertStore};
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 use weft_host::{Disk, Open};
 
 use crate::speak::provider;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 use weft_host::{Disk, Host};
 
 use crate::{Certificate, CertificateMetrics, Credentials, PkiError};

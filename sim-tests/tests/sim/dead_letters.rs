@@ -81,7 +81,7 @@ fn a_blocked_destination_is_reported_and_blocks_no_other() {
             let name = format!("g{number}");
             client.groups().create("failed", &name, StartAt::Earliest, GroupSettings::default()).await
         };
-        let numbers: Vec<usize> = (0..weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX).collect();
+        let numbers: Vec<usize> = (0..weft_cluster_registry::registry::limits::GROUPS_PER_TOPIC_MAX).collect();
         for numbers in numbers.chunks(50) {
             futures::future::try_join_all(numbers.iter().copied().map(&create)).await?;
         }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_cluster::hashing;
-use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster_base::hashing;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_sim::history::What;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::run::Verdict;

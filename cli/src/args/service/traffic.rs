@@ -1,7 +1,7 @@
 //! `weft service split`, `route`, `mirror` and `fault`.
 
 use clap::{ArgGroup, Args};
-use weft_cluster::policy::parse_subset;
+use weft_cluster_registry::policy::parse_subset;
 use weft_sdk::{SplitTarget, Subset};
 
 use super::policy::{parse_millis, parse_percent, parse_share};

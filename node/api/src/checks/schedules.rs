@@ -1,7 +1,7 @@
 //! Validation of schedules.
 
-use weft_cluster::ids::Millis;
-use weft_cluster::schedule::{self, Plan, When};
+use weft_cluster_base::ids::Millis;
+use weft_cluster_events::schedule::{self, Plan, When};
 use weft_proto::internal::v1::ScheduleRecord;
 use weft_proto::v1::{Error, Schedule};
 

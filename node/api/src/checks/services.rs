@@ -1,6 +1,6 @@
 //! Validation of requests about services and instances.
 
-use weft_cluster::registry::{check_put, limits, names};
+use weft_cluster_registry::registry::{check_put, limits, names};
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
 use weft_proto::v1::{
     Balance, ConfigureServiceRequest, DeregisterInstanceRequest, Error, RegisterInstanceRequest, health_check::Kind,

@@ -12,9 +12,9 @@ use prost_reflect::ServiceDescriptor;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Permission;
 
@@ -134,8 +134,8 @@ mod tests {
     use tonic::Status;
     use tonic::body::Body;
     use tower::service_fn;
-    use weft_cluster::ids::NodeId;
-    use weft_cluster::registry::State;
+    use weft_cluster_base::ids::NodeId;
+    use weft_cluster_registry::registry::State;
     use weft_proto::internal::v1::{RegistryState, ServiceRecord};
 
     use super::*;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use weft_api::error;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, Receipt};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 

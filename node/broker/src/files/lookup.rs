@@ -1,8 +1,8 @@
 //! Read-only lookup of uploads and files in the log.
 
 use weft_api::error;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Retry};
 

@@ -28,9 +28,9 @@ use std::ops::Range;
 
 use tokio::sync::oneshot;
 use weft_api::error;
-use weft_cluster::caller::Caller;
-use weft_cluster::hashing::key_partition;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use weft_api::checks;
 use weft_batch::{Limits, Packer, Producer};
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::hashing::key_partition;
-use weft_cluster::ids::{Millis, PartitionId, TopicId};
-use weft_cluster::rejections::bad_batch;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_events::rejections::bad_batch;
+use weft_cluster_registry::access::On;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, Receipt, Retry};
 

@@ -9,7 +9,7 @@ use super::hash::Hash;
 use super::progress::Mark;
 
 /// Events under way: a partition remembers no more of one producer, and owners take no more at once.
-const EVENTS_MAX: usize = weft_cluster::forward::IN_FLIGHT_MAX;
+const EVENTS_MAX: usize = weft_cluster_events::forward::IN_FLIGHT_MAX;
 
 /// What is stored of a file.
 #[derive(Clone, Default)]

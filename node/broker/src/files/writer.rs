@@ -8,9 +8,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use weft_api::error;
 use weft_batch::Producer;
-use weft_cluster::caller::Caller;
-use weft_cluster::hashing::key_partition;
-use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_cluster::caller::Caller;
-use weft_cluster::forward::Redirect;
-use weft_cluster::ids::{Millis, NodeId, PartitionId};
-use weft_cluster::rejections;
-use weft_cluster::shard::Appended;
-use weft_cluster::view::Owner;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{Millis, NodeId, PartitionId};
+use weft_cluster_events::forward::Redirect;
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::Appended;
+use weft_cluster_registry::view::Owner;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     ForwardAppend, PartitionRef, PartitionStat, PartitionStats, Sequencing, Skipped, control_request, control_response,

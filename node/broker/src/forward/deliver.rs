@@ -14,12 +14,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_api::checks::{ACK_RANGES_MAX, SUBSCRIPTION_RANGES_MAX};
 use weft_batch::Header;
-use weft_cluster::caller::Caller;
-use weft_cluster::forward::BACKOFF;
-use weft_cluster::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
-use weft_cluster::registry::limits::PARTITIONS_MAX;
-use weft_cluster::rejections;
-use weft_cluster::view::{ClusterView, Owner};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
+use weft_cluster_events::forward::BACKOFF;
+use weft_cluster_events::rejections;
+use weft_cluster_registry::registry::limits::PARTITIONS_MAX;
+use weft_cluster_registry::view::{ClusterView, Owner};
 use weft_link::{Lane, LinkStream};
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, deliver_request, deliver_response};
 use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFrame};
@@ -489,7 +489,7 @@ impl Leg {
     async fn fail_acks(&self) -> bool {
         let acks = std::mem::take(&mut self.lock().acks);
         for request_id in acks {
-            let error = weft_cluster::errors::error(
+            let error = weft_cluster_base::errors::error(
                 weft_proto::v1::ErrorCode::OutcomeUnknown,
                 "the shard leader changed or the group's dispatch restarted before the ack was confirmed; the events may be redelivered",
             );

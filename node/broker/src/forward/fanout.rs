@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_batch::Header;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::{FeedMember, GroupMember, ObserverStat, deliver_response};
 use weft_telemetry::GaugeGuard;
 

@@ -10,11 +10,11 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::coop::unconstrained;
-use weft_cluster::errors;
-use weft_cluster::ids::NodeId;
-use weft_cluster::rejections;
-use weft_cluster::shard::Appended;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::errors;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::Appended;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::{Stage, Tasks, Unordered};
 use weft_link::{Lane, LinkError, Links, Parts};
 use weft_proto::internal::v1::{ForwardAnswer, ForwardAppend, forward_answer};
@@ -204,7 +204,7 @@ fn failed(error: LinkError, node: NodeId, name: &str, alive: bool) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::caller::Caller;
+    use weft_cluster_base::caller::Caller;
     use weft_proto::v1::Receipt;
 
     use super::*;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::Instant;
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::error;
-use weft_cluster::ids::{NodeId, PartitionId};
-use weft_cluster::rejections;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{NodeId, PartitionId};
+use weft_cluster_events::rejections;
 use weft_link::Lane;
 use weft_proto::internal::v1::{AwaitHandled, AwaitHandledAnswer, ControlResponse, DeliverReply, control_response};
 use weft_proto::v1::{Error, ErrorCode, Handled, Receipt};

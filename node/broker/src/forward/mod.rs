@@ -21,7 +21,7 @@ mod ring;
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, watch};
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_shard::ShardManager;

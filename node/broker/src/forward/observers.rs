@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use weft_cluster::ids::{NodeId, TopicId};
+use weft_cluster_base::ids::{NodeId, TopicId};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{FeedMember, FeedMembers, PartitionStat};

@@ -10,11 +10,11 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
-use weft_cluster::caller::{Caller, Trace};
-use weft_cluster::forward::{Batch, Effect, Input, Window};
-use weft_cluster::ids::PartitionId;
-use weft_cluster::shard::{Appended, SkippedEvents};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::{Caller, Trace};
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::forward::{Batch, Effect, Input, Window};
+use weft_cluster_events::shard::{Appended, SkippedEvents};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::Unordered;
 use weft_proto::v1::{Ack, Condition, Error, Receipt};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_batch::Batch;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::PartitionId;
-use weft_cluster::rejections;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::v1::Error;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{GroupId, TopicId};
-use weft_cluster::registry;
-use weft_cluster::registry::limits::FEATURE_LEVEL;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_cluster_registry::registry;
+use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 use weft_host::production::Production;
 use weft_host::testing::MemoryDisk;
 use weft_host::{Host, Tasks};

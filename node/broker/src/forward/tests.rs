@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 use weft_batch::{Batch, Limits, Packer, Producer};
-use weft_cluster::caller::Caller;
-use weft_cluster::hashing::partition_of;
-use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::hashing::partition_of;
+use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_host::production::Production;
 use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::{self as internal, deliver_request, deliver_response, registry_command};
@@ -55,8 +55,9 @@ async fn publish(
         let answers = timeout(TIMEOUT, publisher.answers()).await;
         let answers = answers.unwrap_or_else(|_| {
             let view = node.forward.view();
-            let group =
-                view.shard_of(partition).and_then(|shard| node.replicas.group(weft_cluster::ids::RaftGroup::of(shard)));
+            let group = view
+                .shard_of(partition)
+                .and_then(|shard| node.replicas.group(weft_cluster_base::ids::RaftGroup::of(shard)));
             let leadership = group.map(|group| group.leadership().borrow().clone());
             let shards: Vec<_> = view.registry.shards().cloned().collect();
             panic!("no answers; owners {:?}, leadership {leadership:?}, shards {shards:?}", view.owners)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::ids::{GroupId, ShardId, TopicId};
+use weft_cluster_base::ids::{GroupId, ShardId, TopicId};
 use weft_proto::internal::v1::OutboxRecord;
 
 use super::OutboxRelay;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use anyhow::{Context, Result, bail};
-use weft_cluster::hashing::key_partition;
-use weft_cluster::ids::{GroupId, ShardId, TopicId};
-use weft_cluster::registry::{State, dead_letter_topic};
+use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::{GroupId, ShardId, TopicId};
+use weft_cluster_registry::registry::{State, dead_letter_topic};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{CreateGroup, CreateTopic, GroupRecord, OutboxRecord, OutboxRoute, TopicRecord};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 use weft_batch::{Envelope, HEADERS_BYTES_MAX, HEADERS_MAX, Limits, Packer};
-use weft_cluster::registry::dead_letter_topic;
+use weft_cluster_registry::registry::dead_letter_topic;
 use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::{CreateTopic, GroupRecord, deliver_request, deliver_response};
 use weft_proto::v1::{Ack, Delivery, NackFrame, OffsetRange};

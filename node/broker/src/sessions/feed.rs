@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_cluster::ids::PartitionId;
+use weft_cluster_base::ids::PartitionId;
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::v1::PackedFrame;
 use weft_telemetry::GaugeGuard;

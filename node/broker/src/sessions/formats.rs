@@ -2,7 +2,7 @@
 //! schema describes.
 
 use prost::Message;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::ids::TopicId;
 use weft_formats::convert::{Accept, convert};
 use weft_proto::internal::v1::{PushEvent, PushRequest};
 use weft_proto::v1::Event;

@@ -6,8 +6,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use weft_api::checks;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 

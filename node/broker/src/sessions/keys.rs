@@ -1,12 +1,12 @@
 //! Key lookups in compacted topics, for all frontends.
 
 use weft_batch::KEY_BYTES_MAX;
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::over;
-use weft_cluster::hashing::key_partition;
-use weft_cluster::key_index::check_keyed_topic;
-use weft_cluster::rejections::invalid;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::over;
+use weft_cluster_base::hashing::key_partition;
+use weft_cluster_events::key_index::check_keyed_topic;
+use weft_cluster_events::rejections::invalid;
+use weft_cluster_registry::access::On;
 use weft_proto::internal::v1::KeyQuery;
 use weft_proto::v1::{Error, ErrorCode, GetKeyRequest, GetKeyResponse, Permission};
 

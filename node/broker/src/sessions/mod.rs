@@ -43,10 +43,10 @@ use weft_api::ProtocolError;
 use weft_api::checks;
 use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::COMPRESSION;
-use weft_cluster::shared_limits::SharedLimits;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::On;
+use weft_cluster_registry::registry::COMPRESSION;
+use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_host::{Host, Stage};
 use weft_proto::internal::v1::{self as internal, TopicRecord, registry_command, registry_outcome};
 use weft_proto::v1::{
@@ -207,7 +207,7 @@ impl SessionManager {
         caller: &Caller,
         command: registry_command::Command,
     ) -> Result<registry_outcome::Outcome, Error> {
-        let command = weft_cluster::registry::command(command);
+        let command = weft_cluster_registry::registry::command(command);
         let outcome = self.inner.registry.propose(caller, command, self.inner.config.open_timeout).await?;
         match outcome.outcome {
             Some(registry_outcome::Outcome::Error(error)) => Err(error),

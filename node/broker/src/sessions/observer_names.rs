@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ObserverSeen, ObserversSeen};
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use weft_api::checks;
 use weft_batch::hashing::required_partition;
 use weft_batch::{BatchError, Compression, Limits, Packer, has_extended_fields};
-use weft_cluster::ids::{Millis, PartitionId, TopicId};
-use weft_cluster::registry::{EXTENDED_EVENTS, State as Registry};
-use weft_cluster::rejections::{bad_batch, keyless};
+use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_events::rejections::{bad_batch, keyless};
+use weft_cluster_registry::registry::{EXTENDED_EVENTS, State as Registry};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 

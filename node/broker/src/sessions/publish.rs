@@ -9,11 +9,11 @@ use futures::{FutureExt, StreamExt};
 use prost::Message;
 use tokio::time::Instant;
 use weft_api::checks;
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::TopicId;
-use weft_cluster::key_index::check_conditional;
-use weft_cluster::rejections;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_events::key_index::check_conditional;
+use weft_cluster_events::rejections;
+use weft_cluster_registry::access::On;
 use weft_host::Stage;
 use weft_proto::v1::{
     Ack, Error, Handled, Permission, PublishRequest, PublishResponse, PublishResult, Receipt, publish_result,

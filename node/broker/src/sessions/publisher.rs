@@ -18,9 +18,9 @@ use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::mpsc::Sender;
 use weft_api::{HeartbeatTimer, ProtocolError, checks};
 use weft_batch::Producer;
-use weft_cluster::access::On;
-use weft_cluster::caller::{Caller, Trace};
-use weft_cluster::rejections::invalid;
+use weft_cluster_base::caller::{Caller, Trace};
+use weft_cluster_events::rejections::invalid;
+use weft_cluster_registry::access::On;
 use weft_host::Stage;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{

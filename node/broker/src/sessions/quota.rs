@@ -7,9 +7,9 @@ use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 use weft_batch::Batch;
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::quota;
-use weft_cluster::retention::compaction::is_tombstone;
+use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::retention::compaction::is_tombstone;
+use weft_cluster_routing::quota;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
@@ -162,10 +162,10 @@ mod tests {
     use tokio::sync::mpsc;
     use tokio_util::sync::CancellationToken;
     use weft_batch::{Limits, Packer, Producer, TOMBSTONE};
-    use weft_cluster::access::On;
-    use weft_cluster::connections::Connections;
-    use weft_cluster::quota::Silent;
-    use weft_cluster::view::ClusterView;
+    use weft_cluster_base::connections::Connections;
+    use weft_cluster_registry::access::On;
+    use weft_cluster_registry::view::ClusterView;
+    use weft_cluster_routing::quota::Silent;
     use weft_host::testing::MemoryDisk;
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{DeleteTopic, SetQuota};

@@ -3,7 +3,7 @@
 use prost::Message;
 use weft_api::checks;
 use weft_batch::{Batch, HEADERS_MAX, RecordScan, scan_record};
-use weft_cluster::rejections::{bad_batch, invalid};
+use weft_cluster_events::rejections::{bad_batch, invalid};
 use weft_proto::v1::{Error, ErrorCode, Event};
 
 /// Returns the batch without compression.

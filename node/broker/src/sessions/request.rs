@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use weft_api::checks;
 use weft_api::checks::{ALL_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX};
 use weft_batch::REPLY_TO;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::{
     Ack, Error, ErrorCode, Event, PublishRequest, ReplyEvent, RequestEvent, RequestReplies, publish_result,
@@ -189,7 +189,7 @@ pub(super) async fn reply(events: &SessionManager, caller: &Caller, reply: Reply
     let node = NodeId(number(node)?);
     let inbox = number(inbox)?;
     let event = reply.event.unwrap_or_default();
-    checks::event(&event, weft_cluster::registry::limits::EVENT_BYTES_MAX)?;
+    checks::event(&event, weft_cluster_registry::registry::limits::EVENT_BYTES_MAX)?;
     if node == events.inner.forward.view().me {
         return events.inner.inboxes.deliver(inbox, event);
     }

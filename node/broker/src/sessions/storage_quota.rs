@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::quota::{self, Silent};
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_registry::registry::State;
+use weft_cluster_routing::quota::{self, Silent};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BytesStored, NamespaceBytes};
 

@@ -10,12 +10,12 @@ use tokio::sync::mpsc::Permit;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::delivery::Config;
-use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
-use weft_cluster::outbox::DEAD_LETTERS_LEVEL;
-use weft_cluster::registry::State;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster_events::delivery::Config;
+use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
+use weft_cluster_registry::access::On;
+use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
     CreateGroup, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
 };

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_api::checks::{self, SUBSCRIPTION_RANGES_MAX};
-use weft_cluster::delivery::Config;
-use weft_cluster::ids::GroupId;
-use weft_cluster::rejections;
+use weft_cluster_base::ids::GroupId;
+use weft_cluster_events::delivery::Config;
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{deliver_request, deliver_response};
 use weft_proto::v1::{
     AckAnswer, AckFrame, AckRefusal, Delivery, DeliveryFrame, EpochFrame, Error, ErrorCode, ExtendFrame, NackFrame,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use weft_api::records;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{GroupId, TopicId};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Group, Permission, SubscribeOpened, SubscribeSettings, Topic};
 
 /// Compares each new cluster view with the settings that a subscription last saw.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use weft_api::checks;
 use weft_batch::Batch;
-use weft_cluster::caller::{Caller, Trace};
+use weft_cluster_base::caller::{Caller, Trace};
 use weft_proto::v1::{Event, PublishRequest};
 use weft_telemetry::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
 

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use prost::Message;
 use weft_batch::Batch;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::ids::TopicId;
 use weft_proto::v1::{Error, Event};
 
 use super::SessionManager;

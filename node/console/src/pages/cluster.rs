@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use weft_cluster::registry::names::ALL_NAMESPACES;
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_proto::v1::{Member, MemberState};
 
 use super::{Page, facts, plain, problems, services, why};

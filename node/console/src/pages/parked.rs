@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use http::StatusCode;
 use maud::{Markup, html};
-use weft_cluster::shard::parked;
+use weft_cluster_events::shard::parked;
 use weft_proto::v1::{GroupCursor, OffsetRange, SettleEventsRequest, Settlement};
 
 use super::button;

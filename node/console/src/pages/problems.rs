@@ -1,8 +1,8 @@
 //! The list of current problems, across all namespaces.
 
 use maud::{Markup, html};
-use weft_cluster::call_stats;
-use weft_cluster::registry::names::namespace_or_default;
+use weft_cluster_registry::registry::names::namespace_or_default;
+use weft_cluster_routing::call_stats;
 use weft_proto::v1::{ClusterStatus, Service, ServiceTraffic, TrafficReport};
 
 use crate::health::{self, GroupState, TREND_SAMPLES};

@@ -1,7 +1,7 @@
 //! Recent decisions about a shard, a service, a node or a call.
 
 use maud::{Markup, html};
-use weft_cluster::decisions::subject;
+use weft_cluster_control::decisions::subject;
 use weft_proto::v1::{Decision, ListDecisionsResponse};
 
 use super::{Page, nothing, plain};

@@ -80,7 +80,7 @@ async fn search(fake: &Arc<Fake>, parameters: &str) -> (Vec<String>, usize) {
 #[tokio::test]
 async fn a_search_returns_each_match_once() {
     let fake = used(false);
-    let partition = weft_cluster::hashing::partition_of(b"customer-7", 4);
+    let partition = weft_cluster_base::hashing::partition_of(b"customer-7", 4);
     assert_eq!(search(&fake, "key=customer-7").await, (vec![format!("{partition}/7")], 1));
     assert_eq!(search(&fake, "key=customer-7&filter=type+%3D+other").await, (vec![], 1));
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use weft_cluster::ids::GroupId;
-use weft_cluster::registry::Webhook;
+use weft_cluster_base::ids::GroupId;
+use weft_cluster_registry::registry::Webhook;
 
 use super::{HandlersConfig, Spec};
 
@@ -139,7 +139,7 @@ impl Drop for CallPermit {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::ids::TopicId;
+    use weft_cluster_base::ids::TopicId;
     use weft_proto::internal::v1::HandlerRecord;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use tokio::time::timeout_at;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_mesh::{CallError, CallProxy, CallSpec, ThriftPool, ThriftRequest};
 use weft_proto::internal::v1::PushEvent;
 use weft_proto::v1::{Event, HandleResponse};
@@ -70,7 +70,7 @@ mod tests {
     use bytes::{Bytes, BytesMut};
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
     use tokio::time::Instant;
-    use weft_cluster::registry::State;
+    use weft_cluster_registry::registry::State;
     use weft_proto::internal::v1::{HandlerRecord, PushRequest};
     use weft_proto::v1::{Balance, Verdict};
     use weft_thrift::{Form, Value};

@@ -1,8 +1,8 @@
 //! The token that identifies a delivery to a handler.
 
 use weft_api::error;
-use weft_cluster::delivery::{join_dispatch, split_dispatch};
-use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_cluster_base::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_cluster_events::delivery::{join_dispatch, split_dispatch};
 use weft_proto::v1::{Error, ErrorCode};
 
 /// Which delivery is meant: of a group, and under which dispatch of which epoch.
@@ -37,7 +37,7 @@ impl Token {
             Some(Token { partition, group: GroupId(small(group)?), offset, epoch: Epoch(epoch), dispatch })
         });
         token.ok_or_else(|| {
-            let text = weft_cluster::registry::names::shown(text);
+            let text = weft_cluster_registry::registry::names::shown(text);
             error(
                 ErrorCode::InvalidArgument,
                 format!("{text} is not a valid event token: pass the token delivered with the event unchanged"),

@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
-use weft_cluster::home::Counts;
+use weft_cluster_routing::home::Counts;
 
 /// Metrics of the instances whose home this node is. Cheap to clone.
 #[derive(Clone, Default)]

@@ -7,7 +7,6 @@ mod metrics;
 mod thrift;
 mod watch;
 
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,16 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
-use weft_cluster::caller::Caller;
-use weft_cluster::errors::error;
-use weft_cluster::home;
-use weft_cluster::ids::{InstanceId, NodeId};
-use weft_cluster::ownership::DRAIN_TIMEOUT;
-use weft_cluster::registry;
-use weft_cluster::registry::names::THRIFT;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::registry;
+use weft_cluster_registry::registry::names::THRIFT;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::home;
+use weft_cluster_routing::ownership::DRAIN_TIMEOUT;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_net::endpoint::Dialer;
@@ -344,7 +344,9 @@ impl InstanceManager {
     async fn change(&self, caller: &Caller, command: Command, timeout: Duration) -> Result<Outcome, v1::Error> {
         let registry = &self.inner.registry;
         let outcome = registry.propose(caller, registry::command(command), timeout).await?;
-        let seen = |at: &Arc<_>| weft_cluster::registry::State::applied(at).is_some_and(|at| at.index >= outcome.index);
+        let seen = |at: &Arc<_>| {
+            weft_cluster_registry::registry::State::applied(at).is_some_and(|at| at.index >= outcome.index)
+        };
         let mut states = registry.states();
         if tokio::time::timeout(timeout, states.wait_for(seen)).await.is_err() {
             tracing::warn!(

@@ -1,8 +1,8 @@
 //! The Thrift parts of registration and health checks.
 
-use weft_cluster::errors::error;
-use weft_cluster::registry::THRIFT_CLIENT_INFO;
-use weft_cluster::registry::names::THRIFT;
+use weft_cluster_base::errors::error;
+use weft_cluster_registry::registry::THRIFT_CLIENT_INFO;
+use weft_cluster_registry::registry::names::THRIFT;
 use weft_host::Io;
 use weft_net::endpoint::thrift::{self, Detector};
 use weft_net::endpoint::{Dialer, InstanceEndpoint};

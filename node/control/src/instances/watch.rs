@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::home::{Effect, Home, Homes, Input};
-use weft_cluster::ids::{InstanceId, Millis, NodeId};
-use weft_cluster::registry::State;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{InstanceId, Millis, NodeId};
+use weft_cluster_registry::registry::State;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::home::{Effect, Home, Homes, Input};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, RemoveInstance};

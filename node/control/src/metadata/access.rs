@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use weft_cluster::access::{On, Token, without_secrets};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::ADMIN;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::{On, Token, without_secrets};
+use weft_cluster_registry::registry::ADMIN;
 use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteRole, GrantRole, PutToken, RevokeToken, SetQuota, SetRole, TokenRecord};

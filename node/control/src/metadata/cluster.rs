@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures::Stream;
-use weft_cluster::caller::Caller;
-use weft_cluster::decisions::{EventPlace, Question};
-use weft_cluster::ids::{Epoch, NodeId, RaftGroup, ShardId};
-use weft_cluster::operate::{self, Leader};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
+use weft_cluster_control::decisions::{EventPlace, Question};
+use weft_cluster_registry::operate::{self, Leader};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, PreferLeader, RemoveNode, SetFeatureLevel};

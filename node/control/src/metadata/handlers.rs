@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use weft_api::records::{fixed_handler_method, handler_method};
 use weft_api::{checks, error};
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{GroupId, TopicId};
-use weft_cluster::registry::{HANDLE, HANDLE_BATCH, State, check_handler, names};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::registry::{HANDLE, HANDLE_BATCH, State, check_handler, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_common::address::shown_url;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;

@@ -7,9 +7,9 @@ use futures::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use weft_api::error;
-use weft_cluster::caller::Caller;
-use weft_cluster::view::ClusterView;
-use weft_cluster::{access, operate};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_registry::{access, operate};
 use weft_proto::v1::{Error, ErrorCode, Member, MemberState};
 
 use super::MetadataStore;

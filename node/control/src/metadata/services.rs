@@ -6,11 +6,11 @@ mod descriptors;
 use std::sync::Arc;
 
 use weft_api::{checks, error};
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{InstanceId, NodeId};
-use weft_cluster::registry::{Service, configure_command, names};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::access::On;
+use weft_cluster_registry::registry::{Service, configure_command, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;

@@ -9,8 +9,8 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{self, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::view::ClusterView;
 use weft_listener::builtin;
 use weft_proto::v1::ErrorCode;
 
@@ -126,7 +126,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use futures::FutureExt;
-    use weft_cluster::registry::State;
+    use weft_cluster_registry::registry::State;
     use weft_proto::internal::v1::{InstanceRecord, RegistryState, ServiceRecord};
 
     use super::*;

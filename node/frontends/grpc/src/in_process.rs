@@ -6,7 +6,7 @@ use tonic::service::Routes;
 use tower::{Service, service_fn};
 use weft_api::reflection::GrpcChannel;
 use weft_auth::Authenticator;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_listener::builtin;
 use weft_net::http2;
 

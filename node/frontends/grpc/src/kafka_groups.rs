@@ -2,7 +2,7 @@
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
-use weft_cluster::registry::names::ALL_NAMESPACES;
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_control::metadata::kafka_groups::{KafkaGroupAdmin, KafkaGroupId};
 use weft_proto::v1;
 use weft_proto::v1::kafka_groups_server::{self, KafkaGroupsServer};

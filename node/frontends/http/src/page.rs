@@ -6,7 +6,7 @@ use http::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::uri::Scheme;
 use http::{Method, StatusCode, Uri};
 use weft_api::Problem;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_telemetry::VERSION;
 
 /// `GET /`.

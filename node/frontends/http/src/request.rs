@@ -9,8 +9,8 @@ use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use weft_api::{Problem, error};
 use weft_broker::sessions::polled::{GroupName, QualifiedName};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names::{namespace_or_default, shown};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::names::{namespace_or_default, shown};
 use weft_proto::v1::ErrorCode;
 
 /// The parts of a request that handlers look at.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::ShardId;
-use weft_cluster::registry::{KAFKA, names};
-use weft_cluster::route::{KafkaBroker, KafkaBrokers, KafkaReplicas};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::ShardId;
+use weft_cluster_registry::registry::{KAFKA, names};
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::{KafkaBroker, KafkaBrokers, KafkaReplicas};
 use weft_proto::internal::v1::AnnounceKafkaBroker;
 use weft_proto::internal::v1::registry_command::Command;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
-use weft_cluster::registry::limits::{NAMESPACE_DEFAULT, PARTITIONS_MAX};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::limits::{NAMESPACE_DEFAULT, PARTITIONS_MAX};
+use weft_cluster_registry::registry::names;
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the Kafka listener.

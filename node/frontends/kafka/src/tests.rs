@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use weft_auth::{AuditLog, AuditRecord, Authenticator};
 use weft_broker::forward::testing::{TestNode, guarded_node, node};
 use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_control::metadata::MetadataStore;
 use weft_control::metadata::kafka_groups::KafkaGroupAdmin;
 use weft_control::metadata::topics::TopicAdmin;

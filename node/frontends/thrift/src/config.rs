@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the Thrift listeners.

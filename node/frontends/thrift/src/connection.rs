@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_api::{error, reason};
-use weft_cluster::caller::Caller;
-use weft_cluster::connections;
-use weft_cluster::registry::names::shown;
-use weft_cluster::route;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::connections;
+use weft_cluster_registry::registry::names::shown;
+use weft_cluster_routing::route;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
 use weft_mesh::{CallError, CallSpec, ThriftAnswer, ThriftClientInfo};
 use weft_net::budget::MemoryGrant;
@@ -335,7 +335,7 @@ impl Served<'_> {
             let message = "the call's arguments are not exactly one struct: send one call per frame";
             return Err(error(ErrorCode::InvalidArgument, message).into());
         }
-        let target = weft_cluster::policy::CallTarget { service: call.service, method: call.method, path: "" };
+        let target = weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
         let default = || self.frontend.calls.default_deadline(call.namespace, &target);
         call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
         call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));

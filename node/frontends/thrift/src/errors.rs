@@ -3,7 +3,7 @@
 use bytes::Buf;
 use tokio_util::sync::CancellationToken;
 use weft_api::{over, reason};
-use weft_cluster::errors::{Thrift, thrift_of};
+use weft_cluster_base::errors::{Thrift, thrift_of};
 use weft_mesh::ThriftAnswer;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift_wire::{self as wire, Envelope, Exception, Head, Header, Http, MessageType, NAME_BYTES_MAX, Transport};

@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use weft_auth::Authenticator;
-use weft_cluster::ids::NodeId;
-use weft_cluster::registry::{State, THRIFT_CLIENT_INFO};
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::registry::{State, THRIFT_CLIENT_INFO};
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{BoxFuture, Connection, Host, Listener};

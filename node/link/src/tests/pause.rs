@@ -1,6 +1,6 @@
 //! A process that is paused and then continues.
 
-use weft_cluster::ids::Millis;
+use weft_cluster_base::ids::Millis;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The port where access is enforced: who asks is known, or told what to show.
 
-use weft_cluster::access::Token;
+use weft_cluster_registry::access::Token;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Browsers' `EventSource` and `WebSocket`, which cannot set headers and treat error statuses as permanent.
 
-use weft_cluster::access::Token;
+use weft_cluster_registry::access::Token;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Encodes HTTP request headers for links. Responses use the same encoding as gRPC.
 
 use http::{Method, Uri};
-use weft_cluster::caller::Trace;
+use weft_cluster_base::caller::Trace;
 use weft_net::http1::RawTarget;
 use weft_proto::internal::v1::{CallHeader, CallProtocol};
 

@@ -19,9 +19,9 @@ mod upgrade;
 
 use http::header::HOST;
 use http::{Extensions, HeaderMap, HeaderName, Uri};
-use weft_cluster::errors::error;
-use weft_cluster::registry::HttpKey;
-use weft_cluster::route;
+use weft_cluster_base::errors::error;
+use weft_cluster_registry::registry::HttpKey;
+use weft_cluster_routing::route;
 use weft_net::http1::RawTarget;
 use weft_proto::v1::{Error, ErrorCode};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
-use weft_cluster::ids::InstanceId;
+use weft_cluster_base::ids::InstanceId;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, OpenConnection};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_telemetry::GaugeGuard;

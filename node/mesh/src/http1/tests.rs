@@ -11,8 +11,8 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, StatusCode};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::InstanceId;
 use weft_proto::internal::v1::{CallHead, InstanceRecord};
 use weft_proto::v1::ErrorCode;
 

@@ -29,7 +29,7 @@ pub fn remove_trusted_headers(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::caller::{Caller, Proof};
+    use weft_cluster_base::caller::{Caller, Proof};
     use weft_thrift_wire::Headers;
 
     use super::*;

@@ -1,6 +1,5 @@
 //! One HTTP/2 connection to an instance, shared by many calls.
 
-use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -13,10 +12,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::task::AtomicWaker;
 use h2::client::SendRequest;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::keepalive::{Effect, Input, Keepalive};
+use weft_cluster_routing::keepalive::{Effect, Input, Keepalive};
 use weft_host::{Stage, YieldOnce};
 use weft_net::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
 use weft_telemetry::GaugeGuard;

@@ -2,9 +2,9 @@
 
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use weft_cluster::caller::Trace;
-use weft_cluster::policy::ResponseStatus;
-use weft_cluster::route;
+use weft_cluster_base::caller::Trace;
+use weft_cluster_registry::policy::ResponseStatus;
+use weft_cluster_routing::route;
 use weft_proto::internal::v1::CallHeader;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
@@ -105,8 +105,8 @@ mod tests {
 
     use bytes::Bytes;
     use prost::Message;
-    use weft_cluster::caller::Caller;
-    use weft_cluster::ids::InstanceId;
+    use weft_cluster_base::caller::Caller;
+    use weft_cluster_base::ids::InstanceId;
     use weft_link::Parts;
     use weft_proto::internal::v1::{
         CallAnswer, CallFrame, CallHead, CallOpen, CallResponseHead, CallTrailers, CallWhole, call_answer, call_frame,

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_cluster::policy::Outcome;
-use weft_cluster::registry::Service;
-use weft_cluster::route;
+use weft_cluster_registry::policy::Outcome;
+use weft_cluster_registry::registry::Service;
+use weft_cluster_routing::route;
 use weft_proto::v1::{Error, Policy};
 
 use super::CallRouter;

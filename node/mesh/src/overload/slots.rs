@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use weft_cluster::errors::over;
+use weft_cluster_base::errors::over;
 use weft_proto::v1::{ConcurrencyLimit, Error, ErrorCode};
 use weft_telemetry::GaugeGuard;
 

@@ -1,4 +1,4 @@
-//! Calls of owned services (P11). `weft_cluster::ownership` describes the protocol.
+//! Calls of owned services (P11). `weft_cluster_routing::ownership` describes the protocol.
 //!
 //! The client's node finds the key's owner and follows redirects (`routing`). The home node admits the call (`slots`) and runs it on
 //! a task of its own, which outlives a client that gives up (`dispatch`).

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::names::shown;
-use weft_cluster::route::{self, KeyOwner, NoKeyOwner};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::names::shown;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::{self, KeyOwner, NoKeyOwner};
 use weft_proto::v1::ErrorCode;
 
 use super::redirect;

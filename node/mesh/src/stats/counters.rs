@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use weft_cluster::call_stats::{BUCKETS, CallSample, bucket_of};
+use weft_cluster_routing::call_stats::{BUCKETS, CallSample, bucket_of};
 use weft_proto::v1::CallResult;
 
 /// The calls since the last [`CallCounters::drain`].

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use weft_cluster::call_stats::{QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
-use weft_cluster::errors::error;
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::call_stats::{QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::traffic_request::Query;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_cluster::call_stats::{Taps, tapped_method};
-use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::Service;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::Service;
+use weft_cluster_routing::call_stats::{Taps, tapped_method};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{CallResult, CallSummary};
 

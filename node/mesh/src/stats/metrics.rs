@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
-use weft_cluster::call_stats::{CallSample, bucket_bounds};
+use weft_cluster_routing::call_stats::{CallSample, bucket_bounds};
 use weft_telemetry::{LabelLimiter, OTHER};
 
 use crate::metrics::ServiceLabel;
@@ -253,7 +253,7 @@ fn attempt_labels(label: &InstanceLabel, result: &'static str) -> AttemptResultL
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::call_stats::bucket_of;
+    use weft_cluster_routing::call_stats::bucket_of;
 
     use super::*;
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::instants::interval;
 use weft_host::{Host, Tasks};
 use weft_link::Links;

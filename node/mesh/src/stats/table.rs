@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use weft_cluster::call_stats::{CallWindow, TAPS_MAX, WindowClock, subset_of};
-use weft_cluster::errors::error;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::names::ALL_NAMESPACES;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::call_stats::{CallWindow, TAPS_MAX, WindowClock, subset_of};
 use weft_proto::internal::v1::{InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TapPoll, TrafficResponse};
 use weft_proto::v1::{Error, ErrorCode, OpenCircuit};
 

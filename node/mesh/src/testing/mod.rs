@@ -4,7 +4,6 @@
 
 mod net;
 
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,11 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use bytesize::ByteSize;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
-use weft_cluster::ids::{InstanceId, NodeId};
-use weft_cluster::registry::{State, names};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::registry::{State, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{BoxFuture, Host, Tasks};
@@ -144,7 +144,7 @@ async fn links(ca: &Authority, id: u64, tasks: &Tasks) -> Links {
         id: NodeId(id),
         name,
         zone: "a".into(),
-        generation: weft_cluster::ids::Generation(1),
+        generation: weft_cluster_base::ids::Generation(1),
         start: 1,
         secret: [id as u8; 32],
         cluster: 7,
@@ -199,17 +199,17 @@ pub fn view(me: NodeId, instances: &[InstanceRecord], idempotent: &[&str]) -> Cl
         next_instance_id: 100,
         ..Default::default()
     };
-    let member = |id: u64| weft_cluster::view::Member {
+    let member = |id: u64| weft_cluster_registry::view::Member {
         id: NodeId(id),
         name: format!("n{id}"),
         zone: String::new(),
-        generation: weft_cluster::ids::Generation(1),
+        generation: weft_cluster_base::ids::Generation(1),
         client_address: String::new(),
         peer_address: String::new(),
         version: String::new(),
         disk_full: false,
         replicas_fenced: 0,
-        state: weft_cluster::view::MemberState::Alive,
+        state: weft_cluster_registry::view::MemberState::Alive,
     };
     ClusterView {
         me,

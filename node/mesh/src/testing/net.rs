@@ -111,7 +111,7 @@ impl Host for MemoryNet {
         let is_address = || name.parse().map(|address| vec![address]).map_err(io::Error::other);
         Box::pin(std::future::ready(known.map_or_else(is_address, Ok)))
     }
-    fn wall(&self) -> weft_cluster::ids::Millis {
+    fn wall(&self) -> weft_cluster_base::ids::Millis {
         self.host.wall()
     }
     fn entropy(&self, buffer: &mut [u8]) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_cluster::errors::{error, over};
+use weft_cluster_base::errors::{error, over};
 use weft_net::budget::MemoryGrant;
 use weft_net::endpoint::thrift;
 use weft_proto::v1::{ErrorCode, ThriftInstance};

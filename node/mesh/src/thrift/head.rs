@@ -3,8 +3,8 @@
 use std::iter;
 
 use bytes::Bytes;
-use weft_cluster::caller::Trace;
-use weft_cluster::policy::ResponseStatus;
+use weft_cluster_base::caller::Trace;
+use weft_cluster_registry::policy::ResponseStatus;
 use weft_proto::internal::v1::{CallHeader, CallProtocol};
 use weft_proto::v1::ThriftTransport;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};

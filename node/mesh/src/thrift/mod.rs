@@ -11,8 +11,8 @@ mod oneway;
 mod pool;
 mod trusted;
 
-use weft_cluster::registry::THRIFT_CLIENT_INFO;
-use weft_cluster::route;
+use weft_cluster_registry::registry::THRIFT_CLIENT_INFO;
+use weft_cluster_routing::route;
 
 pub use head::{ThriftAnswer, ThriftClientInfo, ThriftRequest};
 pub use pool::ThriftPool;

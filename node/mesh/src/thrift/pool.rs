@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
-use weft_cluster::ids::InstanceId;
+use weft_cluster_base::ids::InstanceId;
 use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, thrift};
 use weft_proto::internal::v1::InstanceRecord;

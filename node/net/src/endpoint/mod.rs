@@ -15,7 +15,7 @@ use std::sync::Arc;
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 use weft_host::{Connection, Host, Io};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_tls::ClientCertificate;

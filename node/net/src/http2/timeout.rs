@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 
 /// The header's name.
 pub const NAME: HeaderName = HeaderName::from_static("grpc-timeout");

@@ -4,7 +4,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::{Generation, NodeId};
+use weft_cluster_base::ids::{Generation, NodeId};
 
 use super::cards::Card;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::{Generation, NodeId};
+use weft_cluster_base::ids::{Generation, NodeId};
 
 /// Nodes remembered at most.
 const CARDS_MAX: usize = 16_384;

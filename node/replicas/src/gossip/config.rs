@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::membership::Timing;
+use weft_cluster_membership::membership::Timing;
 
 /// Settings of the gossip between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

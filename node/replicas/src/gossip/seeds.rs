@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
-use weft_cluster::view::MemberState;
+use weft_cluster_registry::view::MemberState;
 use weft_host::Host;
 use weft_link::{LinkError, Links};
 

@@ -11,9 +11,9 @@ use foca::{AccumulatingRuntime, BroadcastHandler, Foca, Invalidates, OwnedNotifi
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::ids::NodeId;
-use weft_cluster::membership::{self, Identity, PACKET_BYTES_MAX, Standing};
-use weft_cluster::view::{Member, MemberState};
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_membership::membership::{self, Identity, PACKET_BYTES_MAX, Standing};
+use weft_cluster_registry::view::{Member, MemberState};
 use weft_host::instants::{SHARED_EVERY, interval, shared};
 use weft_link::{Links, Me};
 

@@ -2,8 +2,8 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs outside a simulated node")]
 
-use weft_cluster::ids::Generation;
-use weft_cluster::view::MemberState;
+use weft_cluster_base::ids::Generation;
+use weft_cluster_registry::view::MemberState;
 use weft_host::BoxFuture;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;

@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, HEADER_BYTES, Header};
-use weft_cluster::errors::error;
-use weft_cluster::ids::{Millis, Offset, PartitionId, TopicId};
-use weft_cluster::rejections;
-use weft_cluster::shard::{Delayed, Partition, State};
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::{Delayed, Partition, State};
 use weft_proto::internal::v1::ExportQuery;
 use weft_proto::v1::{Error, ErrorCode, PartitionExport, PendingRedeliveries};
 

@@ -4,10 +4,10 @@ use std::io;
 
 use tokio::sync::oneshot;
 use weft_batch::{BATCH_BYTES_MAX, Batch};
-use weft_cluster::errors::{error, over};
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::rejections::{bad_batch, disk_full, outcome_unknown};
-use weft_cluster::shard::RestoreOutcome;
+use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::rejections::{bad_batch, disk_full, outcome_unknown};
+use weft_cluster_events::shard::RestoreOutcome;
 use weft_proto::internal::v1::RestoreCommand;
 use weft_proto::v1::{Error, ErrorCode, RestoreProgress};
 use weft_storage::Segments;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_batch::{Batch, Envelope, is_event};
-use weft_cluster::delivery::Outline;
-use weft_cluster::filter::Filter;
-use weft_cluster::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_base::filter::Filter;
+use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_events::delivery::Outline;
 
 use super::super::replica::ShardReplica;
 use super::room_of;

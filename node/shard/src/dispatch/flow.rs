@@ -1,13 +1,13 @@
-//! Measures a group's event flow by reporting the dispatch task's activity to `weft_cluster::flow`.
+//! Measures a group's event flow by reporting the dispatch task's activity to `weft_cluster_events::flow`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_cluster::delivery::{ConsumerId, Delivery, Dispatcher, Effect, ProposedRange};
-use weft_cluster::flow::{Meter, Timed};
-use weft_cluster::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_events::delivery::{ConsumerId, Delivery, Dispatcher, Effect, ProposedRange};
+use weft_cluster_events::flow::{Meter, Timed};
 use weft_proto::internal::v1::FlowCounts;
 
 use super::super::replica::ShardReplica;

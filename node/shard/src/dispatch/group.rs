@@ -10,15 +10,15 @@ use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
-use weft_cluster::delivery::{
+use weft_cluster_base::errors::error;
+use weft_cluster_base::filter::Filter;
+use weft_cluster_base::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
+use weft_cluster_events::delivery::{
     self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, REDRIVE_OFFSETS_FROM,
     RefusedBecause, RefusedRange,
 };
-use weft_cluster::errors::error;
-use weft_cluster::filter::Filter;
-use weft_cluster::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
-use weft_cluster::rejections;
-use weft_cluster::shard::{Failed, RESULT_BYTES_MAX};
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::{Failed, RESULT_BYTES_MAX};
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
 use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
 use weft_telemetry::GaugeGuard;

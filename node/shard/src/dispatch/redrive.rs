@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use weft_batch::Header;
-use weft_cluster::errors::error;
-use weft_cluster::ids::{Epoch, GroupId, PartitionId};
-use weft_cluster::outbox::DEAD_LETTERS_LEVEL;
-use weft_cluster::rejections;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{Epoch, GroupId, PartitionId};
+use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{AckCommand, Redrive, Settle};
 use weft_proto::v1::{Error, ErrorCode};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use weft_cluster::delivery::{Failures, ProposedRange, REDELIVERED_MAX};
-use weft_cluster::ids::{Epoch, GroupId, TopicId};
-use weft_cluster::rejections;
+use weft_cluster_base::ids::{Epoch, GroupId, TopicId};
+use weft_cluster_events::delivery::{Failures, ProposedRange, REDELIVERED_MAX};
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{AckCommand, FailedEvent, ParkedEvent, Range, WorkResult};
 use weft_proto::v1::{AckRefusal, Error, ErrorCode};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use weft_cluster::ids::{Epoch, GroupId, Millis, PartitionId};
-use weft_cluster::rejections;
+use weft_cluster_base::ids::{Epoch, GroupId, Millis, PartitionId};
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::Settle;
 use weft_proto::v1::Error;
 

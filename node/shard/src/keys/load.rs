@@ -12,9 +12,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use weft_batch::{Batch, BatchError};
-use weft_cluster::errors::{error, over};
-use weft_cluster::ids::{Offset, PartitionId};
-use weft_cluster::key_index::{KEY_BYTES, KeyChanges, KeyDigest};
+use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyDigest};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::table::{Extension, IndexLoad, IndexSlot, IndexTable, LoadResult, RetainedEvents};

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use prost::Message;
 use weft_batch::{Batch, BatchError};
-use weft_cluster::errors::error;
-use weft_cluster::ids::{Offset, PartitionId, TopicId};
-use weft_cluster::key_index::KeyDigest;
-use weft_cluster::rejections;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{Offset, PartitionId, TopicId};
+use weft_cluster_events::key_index::KeyDigest;
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::KeyQuery;
 use weft_proto::v1::{Error, ErrorCode, Event, GetKeyResponse, StoredEvent};
 

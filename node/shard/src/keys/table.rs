@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use weft_cluster::ids::{Offset, PartitionId};
-use weft_cluster::key_index::{KeyChanges, KeyIndex};
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_events::key_index::{KeyChanges, KeyIndex};
 use weft_proto::v1::Error;
 
 /// The memory that an index is accounted with besides its keys, in bytes.
@@ -133,8 +133,8 @@ impl IndexTable {
 #[cfg(test)]
 mod tests {
     use weft_batch::{Batch, Limits, Packer};
-    use weft_cluster::ids::TopicId;
-    use weft_cluster::key_index::KEY_BYTES;
+    use weft_cluster_base::ids::TopicId;
+    use weft_cluster_events::key_index::KEY_BYTES;
     use weft_proto::v1::Event;
 
     use super::*;

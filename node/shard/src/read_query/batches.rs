@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use weft_batch::Batch;
-use weft_cluster::errors::error;
-use weft_cluster::rejections;
+use weft_cluster_base::errors::error;
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead, ReadQuery};
 use weft_proto::v1::{Error, ErrorCode};
 

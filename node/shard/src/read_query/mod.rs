@@ -10,9 +10,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, select_all};
 use tokio::sync::Notify;
-use weft_cluster::errors::error;
-use weft_cluster::ids::{PartitionId, ShardId, TopicId};
-use weft_cluster::rejections;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead, ReadMode, ReadQuery, ReadResponse};
 use weft_proto::v1::{Error, ErrorCode};
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 use weft_batch::Batch;
-use weft_cluster::errors::error;
-use weft_cluster::ids::Offset;
-use weft_cluster::rejections;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::Offset;
+use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{EventPosition, PartitionQuery, PartitionRead};
 use weft_proto::v1::{Error, ErrorCode, Event};
 

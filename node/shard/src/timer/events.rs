@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, EVENT_BYTES_MAX, Envelope, Limits, Packer};
-use weft_cluster::ids::{Offset, PartitionId};
-use weft_cluster::shard::Due;
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_events::shard::Due;
 use weft_proto::internal::v1::Fire;
 
 use super::super::replica::ShardReplica;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use weft_cluster::registry;
-use weft_cluster::rejections;
-use weft_cluster::shard::{Due, Ticket};
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::{Due, Ticket};
+use weft_cluster_registry::registry;
 use weft_proto::internal::v1::TimedCommands;
 use weft_proto::v1::Error;
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_batch::{EVENT_BYTES_MAX, Limits, Packer};
-use weft_cluster::ids::{Millis, ScheduleId};
-use weft_cluster::registry;
-use weft_cluster::schedule::{self, Plan};
-use weft_cluster::shard::Progress;
+use weft_cluster_base::ids::{Millis, ScheduleId};
+use weft_cluster_events::schedule::{self, Plan};
+use weft_cluster_events::shard::Progress;
+use weft_cluster_registry::registry;
 use weft_proto::internal::v1::{ScheduleRecord, Tick};
 
 use super::TURN_BYTES_MAX;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
+use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 
 /// Labels or metadata by key.
 pub(super) type Labels = BTreeMap<String, String>;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tokio::time::Instant;
-use weft_cluster::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
-use weft_cluster::registry::{DECLARED_SERVICES, command};
+use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
+use weft_cluster_registry::registry::{DECLARED_SERVICES, command};
 use weft_control::instances::InstanceManager;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 use weft_proto::internal::v1::PutInstance;
 
 use super::settings::{AnnotatedSettings, is_setting, setting_names};

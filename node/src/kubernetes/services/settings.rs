@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_cluster::registry::{DECLARED_SERVICES, State};
+use weft_cluster_registry::registry::{DECLARED_SERVICES, State};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
-use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
 };

@@ -1,7 +1,7 @@
 //! What is on disks: it does not change by accident, and damage to it is an error.
 
-use weft_cluster::ids::{Generation, NodeId, Start};
-use weft_cluster::lineage::Lineage;
+use weft_cluster_base::ids::{Generation, NodeId, Start};
+use weft_cluster_membership::lineage::Lineage;
 use weft_fuzz::golden;
 
 use super::*;

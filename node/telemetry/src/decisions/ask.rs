@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use weft_cluster::decisions::{Question, merged};
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_control::decisions::{Question, merged};
+use weft_cluster_registry::view::ClusterView;
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response};
 use tonic_types::ErrorDetails;
-use weft_cluster::caller::Trace;
+use weft_cluster_base::caller::Trace;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_proto::opentelemetry::proto::collector::trace::v1::ExportTracePartialSuccess;

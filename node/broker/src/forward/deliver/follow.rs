@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_batch::Batch;
-use weft_cluster::filter::Filter;
+use weft_cluster_base::filter::Filter;
 use weft_proto::internal::v1::{GroupMember, deliver_response};
 use weft_proto::v1::PackedFrame;
 

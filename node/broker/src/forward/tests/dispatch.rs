@@ -121,7 +121,7 @@ async fn a_seek_on_one_partition_leaves_the_others_of_its_shard_alone() {
 /// A cursor that holds as many ranges as it may takes no other: what a consumer gives up then is not parked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_shard_refuses_to_park_is_given_out_again() {
-    const RANGES: u64 = weft_cluster::shard::CURSOR_RANGES_MAX as u64;
+    const RANGES: u64 = weft_cluster_events::shard::CURSOR_RANGES_MAX as u64;
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     let mut packer = Packer::new(Limits { batch_bytes: 8 << 20, ..Limits::default() });

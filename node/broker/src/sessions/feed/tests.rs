@@ -4,9 +4,9 @@ use bytesize::ByteSize;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_auth::AuditLog;
-use weft_cluster::caller::Caller;
-use weft_cluster::hashing::partition_of;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::hashing::partition_of;
+use weft_cluster_base::ids::TopicId;
 use weft_host::testing::MemoryDisk;
 use weft_proto::v1::{Ack, Event, PublishRequest, StartAt, SubscribeOpen};
 

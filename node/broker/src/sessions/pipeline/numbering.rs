@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use weft_batch::Producer;
-use weft_cluster::ids::PartitionId;
-use weft_cluster::shard::wrapping_sequence_after;
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::shard::wrapping_sequence_after;
 
 /// The IDs from here to 2^63 lie between those that the registry counts up and those of shards.
 const FIRST_RANDOM_ID: u64 = 1 << 62;
@@ -85,7 +85,7 @@ impl Numbering {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::ids::TopicId;
+    use weft_cluster_base::ids::TopicId;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{

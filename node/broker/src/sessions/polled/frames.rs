@@ -3,7 +3,7 @@
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use weft_api::error;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_host::Tasks;
 use weft_proto::v1::{
     Error, ErrorCode, SubscribeOpen, SubscribeOpened, SubscribeRequest, SubscribeResponse, subscribe_request,

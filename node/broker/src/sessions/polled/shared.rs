@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::checks::SHARED_CONSUMERS_MAX;
 use weft_api::{error, over};
-use weft_cluster::access::On;
-use weft_cluster::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_registry::access::On;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange, Permission, SubscribeOpen};
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use weft_api::checks::ACK_RANGES_MAX;
 use weft_api::{error, over};
-use weft_cluster::delivery::{join_dispatch, split_dispatch};
-use weft_cluster::registry::names::shown;
+use weft_cluster_events::delivery::{join_dispatch, split_dispatch};
+use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange};
 
 use super::{GroupName, QualifiedName};

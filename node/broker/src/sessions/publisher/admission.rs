@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use weft_batch::{ENVELOPE_BYTES, Header, Producer};
-use weft_cluster::rejections::invalid;
+use weft_cluster_events::rejections::invalid;
 use weft_proto::v1::{Error, Event, EventBatch, PublishBatch, PublishEvents, PublishStreamRequest};
 
 use super::super::budget::EVENT_BYTES;

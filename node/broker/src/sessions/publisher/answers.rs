@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use weft_cluster::caller::Trace;
+use weft_cluster_base::caller::Trace;
 use weft_proto::v1::{Error, PublishAnswer, PublishStreamResponse, Receipt, RejectedEvent, publish_answer};
 use weft_telemetry::TraceSpan;
 

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use prost::Message;
 use weft_batch::{BATCH_BYTES_MAX, Compression, Limits, Packer, Producer};
-use weft_cluster::caller::Trace;
-use weft_cluster::hashing::key_partition;
-use weft_cluster::ids::Millis;
-use weft_cluster::key_index::{CONDITION_FAILED_MESSAGE, check_conditional};
-use weft_cluster::registry::State as Registry;
-use weft_cluster::rejections::{bad_batch, delay_too_long, delay_with_handled, invalid};
-use weft_cluster::shard::{DELAY_MS_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
+use weft_cluster_base::caller::Trace;
+use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::Millis;
+use weft_cluster_events::key_index::{CONDITION_FAILED_MESSAGE, check_conditional};
+use weft_cluster_events::rejections::{bad_batch, delay_too_long, delay_with_handled, invalid};
+use weft_cluster_events::shard::{DELAY_MS_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
+use weft_cluster_registry::registry::State as Registry;
 use weft_proto::internal::v1::{Skipped, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, EventBatch, RejectedEvent};
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use weft_batch::{BATCH_BYTES_MAX, Batch, Compression};
-use weft_cluster::access::On;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::registry::COMPRESSION;
-use weft_cluster::rejections::{bad_batch, invalid};
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::rejections::{bad_batch, invalid};
+use weft_cluster_registry::access::On;
+use weft_cluster_registry::registry::COMPRESSION;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, PublishBatch, PublishBatches, PublishEvents};
 use weft_telemetry::TraceSpan;

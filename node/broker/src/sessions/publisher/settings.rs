@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use weft_cluster::access::On;
-use weft_cluster::ids::TopicId;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::access::On;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, PublishOpen, PublishOpened, PublishStreamResponse, Topic};
 

@@ -3,7 +3,7 @@
 use futures::stream;
 use tokio::time::Instant;
 use weft_batch::{Compression, Envelope, Limits, Packer};
-use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_host::Tasks;
 use weft_proto::internal::v1::SetSchema;
 use weft_proto::internal::v1::registry_command::Command;

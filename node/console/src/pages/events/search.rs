@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use http::StatusCode;
 use maud::{Markup, html};
-use weft_cluster::filter::Filter;
-use weft_cluster::hashing::partition_with;
+use weft_cluster_base::filter::Filter;
+use weft_cluster_base::hashing::partition_with;
 use weft_proto::v1::{Event, PartitionDescription};
 
 use super::{events, formatted};

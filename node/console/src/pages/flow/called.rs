@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use weft_cluster::flow::Queue;
+use weft_cluster_events::flow::Queue;
 use weft_proto::v1::Service;
 
 use super::{SHARE, difference, off, percent};

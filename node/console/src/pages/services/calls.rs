@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 
 use crate::measures;
 

@@ -1,7 +1,7 @@
 //! One service: its state, history, subsets, instances, settings, methods and callers.
 
 use maud::{Markup, html};
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 use weft_proto::v1::{Instance, InstanceTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
 
 use super::{coverage, latency, settings, this_node, traffic, traffic_of, with_call_columns};

@@ -1,8 +1,8 @@
 //! A service's policies, and the owners of its keys.
 
 use maud::{Markup, html};
-use weft_cluster::ownership::{self, OwnerSummary};
-use weft_cluster::route::describe_policy;
+use weft_cluster_routing::ownership::{self, OwnerSummary};
+use weft_cluster_routing::route::describe_policy;
 use weft_proto::v1::{Balance, DescribeSlotsResponse, Service};
 
 use crate::pages::{facts, plain};

@@ -8,15 +8,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{Answer, Backend, Browse, Calls, From, Method, Reply, Sample, Scan, Scanned, Stored, Totals, Visitor};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use parking_lot::Mutex;
-use weft_cluster::shard::parked;
+use weft_cluster_events::shard::parked;
 use weft_proto::v1::{self, Error, ErrorCode, Event};
+
+use crate::{Answer, Backend, Browse, Calls, From, Method, Reply, Sample, Scan, Scanned, Stored, Totals, Visitor};
 
 /// Its clock stands still: Sunday, 20 December 2026.
 const NOW_MS: i64 = 1_797_750_000_000;

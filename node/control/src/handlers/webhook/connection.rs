@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use weft_cluster::registry::Webhook;
+use weft_cluster_registry::registry::Webhook;
 use weft_host::{BoxFuture, Connection, Host};
 use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint, OpenConnection};
 

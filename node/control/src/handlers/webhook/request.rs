@@ -6,7 +6,7 @@ use http::{HeaderMap, Request};
 use http_body_util::Full;
 use prost::Message;
 use serde::de::IgnoredAny;
-use weft_cluster::caller::Trace;
+use weft_cluster_base::caller::Trace;
 use weft_formats::cloudevents::{self, Delivered, JSON};
 use weft_proto::internal::v1::{HandlerRecord, PushRequest};
 use weft_proto::v1::Event;

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
 use weft_broker::forward::testing::{TestNode, node};
-use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_cluster_base::ids::{Epoch, GroupId, PartitionId, TopicId};
 use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Event, Verdict};

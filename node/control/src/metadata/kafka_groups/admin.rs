@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use weft_api::{checks, error};
 use weft_broker::forward::Forwarder;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::registry::names;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_registry::registry::names;
 use weft_kafka_wire::consumer::{self, Assignment};
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{

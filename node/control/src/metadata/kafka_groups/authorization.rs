@@ -12,10 +12,10 @@
 
 use std::collections::BTreeSet;
 
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::State;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::registry::State;
 use weft_kafka_wire::consumer::{self, Subscription};
 use weft_proto::internal::v1::{KafkaDescribe, KafkaGroupDescription};
 use weft_proto::v1::{self, Permission};

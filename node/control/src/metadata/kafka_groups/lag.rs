@@ -8,8 +8,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use weft_broker::forward::Forwarder;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
 use weft_common::text::escape;
 use weft_telemetry::{LabelLimiter, OTHER};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{KafkaGroupError, KafkaGroupResponse, KafkaJoin, KafkaLeave, KafkaMemberRef, KafkaSync};
 use weft_proto::v1;

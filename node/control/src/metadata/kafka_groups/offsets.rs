@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::error;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::TopicId;
-use weft_cluster::kafka_group::OFFSET_METADATA_BYTES_MAX;
-use weft_cluster::registry::names;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_events::kafka_group::OFFSET_METADATA_BYTES_MAX;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::registry::names;
 use weft_kafka_wire::consumer;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{

@@ -1,6 +1,6 @@
 //! Describes and watches the slots of a service in an in-process registry.
 
-use weft_cluster::ids::NodeId;
+use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     Bootstrap, ConfigureService, MoveSlots, NodeRecord, PutInstance, ReleaseSlots, ReleasedSlot, RemoveInstance,

@@ -1,8 +1,8 @@
 //! Converts service and instance records to their API types.
 
-use weft_cluster::ids::NodeId;
-use weft_cluster::registry::{Service, names};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1;
 

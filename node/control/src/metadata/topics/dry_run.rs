@@ -1,8 +1,8 @@
 //! Validates changes to topics without committing them.
 
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::LogPosition;
-use weft_cluster::registry::{self, State};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::LogPosition;
+use weft_cluster_registry::registry::{self, State};
 use weft_proto::internal::v1::RegistryEntry;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;

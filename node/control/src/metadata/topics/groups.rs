@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use weft_api::records::group;
 use weft_api::{checks, error};
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::flow;
-use weft_cluster::ids::{NodeId, PartitionId, TopicId};
-use weft_cluster::registry::{State, names};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster_events::flow;
+use weft_cluster_registry::access::On;
+use weft_cluster_registry::registry::{State, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_formats::convert::Accept;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;

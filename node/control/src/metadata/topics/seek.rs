@@ -1,9 +1,9 @@
 //! Moves a consumer group to another position.
 
 use weft_api::error;
-use weft_cluster::access::On;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_registry::access::On;
 use weft_proto::internal::v1::Settle;
 use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
 

@@ -3,7 +3,7 @@
 use http::{HeaderMap, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_mesh::{BodyPart, BodySink, CallClient, CallError, Http2Pool, HttpBodySource, HttpResponseSink};
 
 use super::GrpcProxy;

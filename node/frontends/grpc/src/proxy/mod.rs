@@ -17,7 +17,7 @@ use h2::server::SendResponse;
 use http::{Request, Response};
 use tokio::time::Instant;
 use tonic::body::Body;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_mesh::{BodySource, CallClient, CallError, CallProxy, Http2Pool};
 
 use client::H2Client;
@@ -65,7 +65,8 @@ impl GrpcProxy {
     ) -> Result<(), CallError> {
         let ended = match read::call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
-                let target = weft_cluster::policy::CallTarget { service: call.service, method: call.method, path: "" };
+                let target =
+                    weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
                 until(call.deadline, pin!(self.calls.carry(&call, head, source, client))).await
             }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use weft_api::{error, from_status};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_mesh::{CallError, CallProxy, CallSpec, Http2Pool, UnaryError};
 use weft_proto::v1::{Error, ErrorCode};
 

@@ -22,10 +22,10 @@ use tonic_reflection::pb::v1::{
 use tonic_reflection::pb::v1alpha;
 use tonic_reflection::pb::v1alpha::server_reflection_server as alpha_server;
 use tonic_reflection::pb::v1alpha::server_reflection_server::ServerReflectionServer as AlphaServer;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::Service;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::registry::Service;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_net::http2;
 use weft_proto::v1::{ErrorCode, Permission};

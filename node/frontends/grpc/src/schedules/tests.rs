@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 use weft_api::from_status;
 use weft_broker::forward::testing::{TestNode, node};
 use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_control::metadata::MetadataStore;
 use weft_control::metadata::testing::connect;
 use weft_host::testing::MemoryDisk;

@@ -9,7 +9,7 @@ use weft_api::from_status;
 use weft_batch::{Compression, HEADER_BYTES, Header, Limits, Packer};
 use weft_broker::forward::testing::{TestNode, node};
 use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_control::metadata::MetadataStore;
 use weft_control::metadata::testing::connect;
 use weft_host::testing::MemoryDisk;

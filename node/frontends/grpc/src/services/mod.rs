@@ -2,7 +2,7 @@
 
 use tonic::{Request, Response};
 use weft_api::{caller, paginate, status};
-use weft_cluster::ids::InstanceId;
+use weft_cluster_base::ids::InstanceId;
 use weft_control::metadata::services as backend;
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use weft_api::{error, from_status};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::{ClusterView, MemberState};
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_control::metadata::testing::{FakeRegistry, member, record};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;

@@ -9,7 +9,7 @@ use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 use weft_api::reflection::DynamicCodec;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_net::http2::headers::OF_CONNECTION;
 
 use super::Node;

@@ -18,7 +18,7 @@ use http::{HeaderMap, Method, StatusCode};
 use prost_reflect::DescriptorPool;
 use serde_json::Value;
 use weft_api::Problem;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_telemetry::VERSION;
 use weft_transcode::{Api, Missing, document, weft};
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use weft_api::Problem;
 use weft_api::checks::{self, ACK_RANGES_MAX};
 use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, event, read_tokens, write_token};
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_formats::cloudevents::{self, Delivered};
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};

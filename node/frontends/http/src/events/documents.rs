@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{ObservedEvent, QualifiedName};
-use weft_cluster::ids::TopicId;
+use weft_cluster_base::ids::TopicId;
 use weft_formats::cloudevents;
 use weft_proto::v1::Error;
 

@@ -7,7 +7,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
 use weft_api::{Problem, error};
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_formats::cloudevents::{Delivered, write_headers};
 use weft_proto::v1::condition::Expected;
 use weft_proto::v1::{Condition, ErrorCode, GetKeyRequest, StoredEvent};

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use weft_api::checks::PUBLISH_EVENTS_MAX;
 use weft_api::{Problem, error, over};
 use weft_broker::sessions::polled::QualifiedName;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
 use weft_proto::v1::{Ack, ErrorCode, Event, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 

@@ -7,7 +7,7 @@ use http::header::HeaderName;
 use jiff::Timestamp;
 use weft_api::Problem;
 use weft_broker::sessions::polled::QualifiedName;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::{StartAt, SubscribeOpen};
 
 use crate::request::{RequestContext, invalid};

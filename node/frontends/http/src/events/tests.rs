@@ -22,7 +22,7 @@ use tower::ServiceExt;
 use weft_broker::forward::testing::{TestNode, node};
 use weft_broker::sessions::polled::SubscriptionOpener;
 use weft_broker::sessions::{EventsConfig, ReplyInboxes};
-use weft_cluster::caller::{Caller, Trace};
+use weft_cluster_base::caller::{Caller, Trace};
 use weft_control::metadata::MetadataStore;
 use weft_control::metadata::schemas::SchemaAdmin;
 use weft_host::testing::MemoryDisk;

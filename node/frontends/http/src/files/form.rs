@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
 use weft_api::{Problem, over};
 use weft_broker::files::{FileUpload, HandledWait};
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::ErrorCode;
 
 use super::upload::{about, json_of, stored};

@@ -10,7 +10,7 @@ use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use weft_api::checks::FORM_FIELDS_BYTES_MAX;
 use weft_api::{Problem, over};
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::ErrorCode;
 
 use super::tus::{TUS_RESUMABLE, VERSION};

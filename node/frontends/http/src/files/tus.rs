@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 use weft_api::Problem;
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 
 use crate::request::invalid;
 

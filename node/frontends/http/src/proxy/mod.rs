@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tower::{Service, ServiceExt};
 use weft_api::{Problem, error};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::names;
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink, HttpRoute};
 use weft_net::http1::InterimResponses;
@@ -76,7 +76,8 @@ impl Proxy {
         let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
         let calls = self.calls.clone();
         let method = head.0.method().as_str();
-        let target = weft_cluster::policy::CallTarget { service: &found.service, method, path: head.0.uri().path() };
+        let target =
+            weft_cluster_registry::policy::CallTarget { service: &found.service, method, path: head.0.uri().path() };
         // A WebSocket is meant to stay.
         let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &target))?;
         let deadline = asked.deadline.or_else(default);

@@ -1,6 +1,6 @@
 //! The AlterConfigs and IncrementalAlterConfigs APIs.
 
-use weft_cluster::access::On;
+use weft_cluster_registry::access::On;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::{alter_configs as full, incremental_alter_configs as incremental};
 use weft_proto::internal::v1::TopicRecord;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use weft_cluster::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
-use weft_cluster::registry::{State, names};
+use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
+use weft_cluster_registry::registry::{State, names};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,

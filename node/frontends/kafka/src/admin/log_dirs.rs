@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_cluster::access;
-use weft_cluster::ids::{PartitionId, TopicId};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_registry::access;
+use weft_cluster_registry::view::ClusterView;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,

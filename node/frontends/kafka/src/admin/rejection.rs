@@ -1,6 +1,6 @@
 //! The error of one resource in an admin request.
 
-use weft_cluster::registry::names;
+use weft_cluster_registry::registry::names;
 use weft_kafka_wire::ErrorCode;
 use weft_proto::v1::{Error, ErrorCode as WeftCode};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_registry::view::ClusterView;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use weft_kafka_wire::messages::delete_topics::DeleteTopicsRequest;

@@ -1,6 +1,6 @@
 //! The CreateTopics and DeleteTopics APIs.
 
-use weft_cluster::registry::limits::PARTITIONS_MAX;
+use weft_cluster_registry::registry::limits::PARTITIONS_MAX;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,

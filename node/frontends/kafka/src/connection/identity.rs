@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use weft_api::error;
-use weft_cluster::caller::Caller;
-use weft_cluster::connections::Connection;
-use weft_cluster::registry::names;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::connections::Connection;
+use weft_cluster_registry::registry::names;
 use weft_host::ConnectionPermit;
 use weft_proto::v1::{Error, ErrorCode};
 

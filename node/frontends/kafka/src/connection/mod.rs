@@ -22,8 +22,8 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::KAFKA;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::KAFKA;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
 use weft_tls::{Ahead, ServerTls, begins_tls};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use weft_batch::{ATTRIBUTE_BYTES_MAX, EXACT_TIME, TOMBSTONE};
-use weft_cluster::retention::compaction::is_tombstone;
+use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_formats::cloudevents::{OPAQUE_DATA, is_extension, time_attribute};
 use weft_kafka_wire::records::RecordHeader;
 use weft_proto::v1::{Event, RawHeader};

@@ -5,7 +5,7 @@ use weft_api::checks;
 use weft_batch::{
     BareEvent, BatchError, Compression, EXACT_TIME, HEADERS_BYTES_MAX, HEADERS_MAX, Limits, Packer, Producer, TOMBSTONE,
 };
-use weft_cluster::rejections::{bad_batch, invalid, keyless};
+use weft_cluster_events::rejections::{bad_batch, invalid, keyless};
 use weft_kafka_wire::records::{Record, RecordBatch, RecordHeader, RecordsError};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use prost::Message;
 use weft_batch::{BareEvent, Batch, BatchError};
-use weft_cluster::retention::compaction::is_tombstone;
+use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_kafka_wire::records::{BatchWriter, RecordHeader};
 use weft_proto::v1::Event;
 

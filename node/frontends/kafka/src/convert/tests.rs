@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use weft_batch::{
     BATCH_BYTES_MAX, Batch, Compression, EXACT_TIME, Envelope, HEADERS_MAX, Limits, Packer, TOMBSTONE, parked,
 };
-use weft_cluster::retention::compaction::is_tombstone;
+use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_kafka_wire::records::{BatchWriter, Record, RecordBatch, RecordHeader};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Event, Retention};

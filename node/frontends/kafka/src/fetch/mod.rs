@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_broker::forward::READ_BYTES_MAX;
-use weft_cluster::access::On;
+use weft_cluster_registry::access::On;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse};
 use weft_net::budget::MemoryGrant;

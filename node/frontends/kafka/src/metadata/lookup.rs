@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::access::{self, On};
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::{State, names};
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::registry::{State, names};
 use weft_kafka_wire::ErrorCode;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{self, Permission};

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::ids::{PartitionId, ShardId, TopicId};
-use weft_cluster::route::KafkaReplicas;
-use weft_cluster::view::ClusterView;
+use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::KafkaReplicas;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,

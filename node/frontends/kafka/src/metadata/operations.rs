@@ -1,7 +1,7 @@
 //! Expresses a caller's permissions as Kafka's bit set of authorized operations.
 
-use weft_cluster::access::{self, On};
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::Permission;
 
 use crate::context::RequestContext;

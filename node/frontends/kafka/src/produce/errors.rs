@@ -2,7 +2,7 @@
 //!
 //! DUPLICATE_SEQUENCE_NUMBER is never returned, because clients treat it as success.
 
-use weft_cluster::shard::{EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT};
+use weft_cluster_events::shard::{EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::produce::{BatchIndexAndErrorMessage, PartitionProduceResponse};
 use weft_kafka_wire::records::RecordsError;

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use weft_batch::Producer;
-use weft_cluster::shard::{compare_wrapping_sequences, wrapping_sequence_after};
+use weft_cluster_events::shard::{compare_wrapping_sequences, wrapping_sequence_after};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 
 /// Maximum number of partitions that one connection remembers. At the limit, it forgets them all.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
-use weft_cluster::access::On;
+use weft_cluster_registry::access::On;
 use weft_host::BoxFuture;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::produce::{

@@ -1,8 +1,8 @@
 //! Tests of Produce against a single-node cluster.
 
 use bytes::{Bytes, BytesMut};
-use weft_cluster::ids::TopicId;
-use weft_cluster::registry::State;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use weft_kafka_wire::messages::produce::{

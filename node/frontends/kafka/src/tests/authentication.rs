@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use weft_cluster::access::Token;
-use weft_cluster::registry::ADMIN;
+use weft_cluster_registry::access::Token;
+use weft_cluster_registry::registry::ADMIN;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use weft_kafka_wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
@@ -193,7 +193,7 @@ async fn revocation_closes_the_connections_that_still_use_the_token() {
     renewed.plain("alice", &revoked).await;
     renewed.plain("alice", &kept).await;
 
-    let id = weft_cluster::access::without_secrets(&revoked);
+    let id = weft_cluster_registry::access::without_secrets(&revoked);
     server.node.propose(Command::RevokeToken(RevokeToken { id, last: false })).await;
     stale.assert_closed().await;
     assert_eq!(server.closed("access_ended"), 1);

@@ -7,8 +7,8 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 use tower::ServiceExt;
 use weft_api::{Problem, error};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names::shown;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift::CallResult;
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use weft_api::{error, over};
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::SubscriptionOpener;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
 use weft_control::metadata::schedules::ScheduleAdmin;

@@ -1,6 +1,6 @@
 //! Parses and formats names with optional namespaces: `orders`, `shop/orders`.
 
-use weft_cluster::registry::names::namespace_or_default;
+use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_proto::v1;
 
 pub(super) use weft_broker::sessions::polled::{GroupName, QualifiedName};

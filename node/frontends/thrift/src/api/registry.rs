@@ -2,7 +2,7 @@
 
 use weft_api::{checks, error};
 use weft_batch::handler_name;
-use weft_cluster::registry::names::THRIFT;
+use weft_cluster_registry::registry::names::THRIFT;
 use weft_proto::v1::{self, Cron, Error, ErrorCode, HealthCheck, publish_result, schedule::When};
 use weft_thrift::{Handler, Instance, PublishResult, Schedule};
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 use weft_api::{checks, error};
 use weft_batch::service_and_method;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::names::shown;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, Error, ErrorCode, ExtendFrame, NackFrame, Settlement};
 use weft_thrift::{

@@ -13,7 +13,7 @@ use weft_api::{error, over};
 use weft_broker::sessions::polled::{
     ANSWER_BYTES_MAX, ObservedEvent, PolledConsumer, PolledObserver, event, read_tokens, write_token,
 };
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, Error, ErrorCode, StartAt, SubscribeOpen};
 use weft_thrift::{Delivery, ObserveRequest, Observed, PollRequest};

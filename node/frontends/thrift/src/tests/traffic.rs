@@ -1,7 +1,7 @@
 //! Header routes, mirroring and fault injection for Thrift calls, in virtual time.
 
 use tokio::time::{Instant, sleep};
-use weft_cluster::policy::parse_subset;
+use weft_cluster_registry::policy::parse_subset;
 use weft_proto::v1::{FaultInjection, HeaderRoute, Mirror, Policy, SplitTarget};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of interim responses, raw request targets and keep-alive timeouts.
 
-use weft_cluster::registry::State;
+use weft_cluster_registry::registry::State;
 use weft_net::http1::{InterimResponses, RawTarget};
 
 use super::*;

@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::State;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
     CallFrame, CallHead, CallOpen, InstanceRecord, LogId, SlotRecord, SlotRoute, SlotTable, call_frame, call_open,
 };

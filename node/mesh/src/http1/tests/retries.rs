@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 use weft_proto::v1::{Policy, RetryPolicy};
 
 use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, record, view};

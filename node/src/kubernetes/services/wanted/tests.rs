@@ -1,7 +1,7 @@
 //! Which services and instances follow from the objects of Kubernetes.
 
 use serde_json::{Value, json};
-use weft_cluster::ids::LogPosition;
+use weft_cluster_base::ids::LogPosition;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{NodeRecord, RegistryEntry, RegistryState, ServiceRecord};
 use weft_proto::v1::health_check::Kind;
@@ -219,7 +219,7 @@ fn terminating_endpoints_are_used_only_while_they_serve_and_none_is_ready() {
 /// Applies the declarations that `wanted` requires, and returns the routes of `http:cart`.
 fn declared_routes(wanted: &Wanted, state: &mut State) -> Option<Vec<String>> {
     for declare in wanted.declarations(state) {
-        let command = weft_cluster::registry::command(Command::DeclareService(declare));
+        let command = weft_cluster_registry::registry::command(Command::DeclareService(declare));
         let at = LogPosition { term: 1, index: state.applied().map_or(1, |at| at.index + 1) };
         state.apply(at, &RegistryEntry { log_time_ms: 0, command: Some(command) });
     }

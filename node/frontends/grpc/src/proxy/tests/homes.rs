@@ -2,17 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
-use weft_cluster::registry::State;
-use weft_cluster::view::ClusterView;
+use weft_cluster_registry::registry::State;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::LogId;
 
 use super::*;
 
 /// A view in which the instance's home, the second node, is down.
 fn homeless(node: &MeshTestNode) -> ClusterView {
-    let home = weft_cluster::ids::NodeId(2);
+    let home = weft_cluster_base::ids::NodeId(2);
     let mut view = view(node.id(), &[record(1, home, 80)], &[]);
-    view.members.get_mut(&home).expect("it is a member").state = weft_cluster::view::MemberState::Down;
+    view.members.get_mut(&home).expect("it is a member").state = weft_cluster_registry::view::MemberState::Down;
     view
 }
 

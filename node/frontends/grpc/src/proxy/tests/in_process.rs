@@ -2,7 +2,7 @@
 
 use http_body_util::{BodyExt, Full};
 use tonic::body::Body;
-use weft_cluster::caller::Caller;
+use weft_cluster_base::caller::Caller;
 
 use super::*;
 use crate::proxy::GrpcProxy;

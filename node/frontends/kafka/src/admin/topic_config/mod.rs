@@ -4,10 +4,10 @@ mod unmapped;
 
 use std::collections::BTreeSet;
 
-use weft_cluster::registry::limits::{EVENT_BYTES_DEFAULT, EVENT_BYTES_MAX};
-use weft_cluster::registry::names::shown;
-use weft_cluster::retention::compaction::TOMBSTONES_MS_DEFAULT;
-use weft_cluster::retention::{AGE_MS_MAX, AGE_MS_MIN, PARTITION_BYTES_MIN};
+use weft_cluster_base::retention::compaction::TOMBSTONES_MS_DEFAULT;
+use weft_cluster_base::retention::{AGE_MS_MAX, AGE_MS_MIN, PARTITION_BYTES_MIN};
+use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, EVENT_BYTES_MAX};
+use weft_cluster_registry::registry::names::shown;
 use weft_kafka_wire::ErrorCode;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Partitioner, Retention};

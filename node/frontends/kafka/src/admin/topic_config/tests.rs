@@ -1,6 +1,6 @@
 //! Tests of the translation of topic settings.
 
-use weft_cluster::retention;
+use weft_cluster_base::retention;
 
 use super::ConfigOperation::{Append, Delete, Set, Subtract};
 use super::*;

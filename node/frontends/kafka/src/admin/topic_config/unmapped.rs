@@ -3,7 +3,7 @@
 //! A value is accepted and ignored if Weft already behaves that way, or if it only tunes Kafka's storage. A value that an
 //! application could rely on is rejected.
 
-use weft_cluster::registry::names::shown;
+use weft_cluster_registry::registry::names::shown;
 
 use super::{integer, invalid_value};
 use crate::admin::rejection::Rejection;

@@ -1,7 +1,7 @@
 //! Long polls.
 
 use tokio::time::Instant;
-use weft_cluster::registry::ADMIN;
+use weft_cluster_registry::registry::ADMIN;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteTopic, GrantRole};
 use weft_proto::v1::Grant;

@@ -1,6 +1,6 @@
 //! Pod labels as instance metadata, and annotations as service settings.
 
-use weft_cluster::registry::check_put;
+use weft_cluster_registry::registry::check_put;
 
 use super::*;
 use crate::declarative::{ServiceSettings, rehearse, write_section};

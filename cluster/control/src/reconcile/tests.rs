@@ -1,0 +1,275 @@
+//! Tables of what a node is told to do.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_cluster_base::ids::{Generation, ShardId};
+use weft_cluster_base::testing::origin;
+use weft_cluster_membership::quorum::Members;
+use weft_cluster_registry::view::{ClusterView, Member, MemberState};
+use weft_proto::internal::v1::{NodeRecord, RegistryState};
+
+use super::*;
+
+const SHARD: RaftGroup = RaftGroup(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn replicas(of: &[(u64, u64)]) -> Vec<ReplicaRecord> {
+    of.iter().map(|(replica_id, node)| ReplicaRecord { replica_id: *replica_id, node: *node }).collect()
+}
+
+/// Nodes 1 to `nodes`, the first three with a seat; the rows are replicas and target of a shard.
+fn state(nodes: u64, rows: &[(&[(u64, u64)], &[(u64, u64)])]) -> State {
+    let node = |id| NodeRecord {
+        id,
+        name: format!("n{id}"),
+        registry_replica_id: if id <= 3 { id } else { 0 },
+        registry_votes: id <= 3,
+        weight: 100,
+        ..Default::default()
+    };
+    let shards = (0..).zip(rows).map(|(shard, (now, target))| ShardRecord {
+        shard,
+        replicas: replicas(now),
+        target: replicas(target),
+        preferred: now[0].1,
+    });
+    let state = RegistryState {
+        cluster_id: 1,
+        shards_total: 1,
+        replication: 3,
+        nodes: (1..=nodes).map(node).collect(),
+        shards: shards.collect(),
+        ..Default::default()
+    };
+    State::from_proto(state).expect("a good state")
+}
+
+fn view(state: &State, down: &[u64]) -> ClusterView {
+    let member = |id: u64| Member {
+        id: NodeId(id),
+        name: format!("n{id}"),
+        zone: String::new(),
+        generation: Generation(1),
+        client_address: String::new(),
+        peer_address: String::new(),
+        version: String::new(),
+        disk_full: false,
+        replicas_fenced: 0,
+        state: if down.contains(&id) { MemberState::Down } else { MemberState::Alive },
+    };
+    ClusterView {
+        me: NodeId(1),
+        registry: Arc::new(state.clone()),
+        registry_leader: None,
+        members: state.nodes().map(|node| (NodeId(node.id), member(node.id))).collect(),
+        owners: BTreeMap::new(),
+        cut_off: Default::default(),
+        enforces_access: false,
+        audit_topic: Default::default(),
+        as_of: Default::default(),
+    }
+}
+
+fn absences(state: &State, down: &[u64], since: Instant) -> Absences {
+    let mut absences = Absences::default();
+    absences.look(since, state, &view(state, down));
+    absences
+}
+
+#[test]
+fn the_table_gives_each_node_its_replica() {
+    assert_eq!(SHARD, RaftGroup::of(ShardId(0)));
+    let moving = state(4, &[(&[(11, 1), (12, 2), (13, 3)], &[(11, 1), (12, 2), (24, 4)])]);
+    let given = |group, node| replica_on(&moving, group, NodeId(node));
+    assert_eq!([1, 3, 4].map(|node| given(SHARD, node)), [Some(11), Some(13), Some(24)]);
+    assert_eq!([1, 3, 4].map(|node| given(RaftGroup::REGISTRY, node)), [Some(1), Some(3), None]);
+    assert_eq!(wanted(&moving, SHARD).expect("a row").into_keys().collect::<Vec<_>>(), [11, 12, 24]);
+    assert_eq!(wanted(&moving, RaftGroup(9)), None);
+
+    let over = state(4, &[(&[(11, 1), (12, 2), (24, 4)], &[])]);
+    // (table, node, replica that runs there, whether it is left over)
+    let cases = [
+        (&moving, 3, 13, false),
+        (&moving, 4, 24, false),
+        (&over, 3, 13, true),
+        (&over, 4, 24, false),
+        // Its successor has come.
+        (&over, 1, 10, true),
+    ];
+    for (state, node, replica, left_over) in cases {
+        assert_eq!(is_left_over(state, SHARD, NodeId(node), replica), left_over, "{replica} on {node}");
+    }
+    assert!(!is_left_over(&over, RaftGroup(9), NodeId(3), 13), "a row that is not known yet");
+}
+
+#[test]
+fn absence_counts_from_when_it_was_seen_and_ends_with_a_return() {
+    let state = state(3, &[]);
+    let start = origin();
+    let mut absences = absences(&state, &[2, 3], start);
+    assert!(absences.is_away(NodeId(2)) && !absences.is_away(NodeId(1)));
+    assert!(absences.gone(start + 9 * SECOND, 10 * SECOND).is_empty());
+    absences.look(start + 9 * SECOND, &state, &view(&state, &[3]));
+    absences.look(start + 10 * SECOND, &state, &view(&state, &[2, 3]));
+    assert_eq!(absences.gone(start + 11 * SECOND, 10 * SECOND), [NodeId(3)].into(), "2 was back for a moment");
+}
+
+#[test]
+fn the_preferred_node_founds_a_group_and_the_others_after_a_while() {
+    let mut founding = Founding::default();
+    let start = origin();
+    assert!(founding.writes(start, SHARD, true) && !founding.writes(start, SHARD, false));
+    assert!(!founding.writes(start + 4 * SECOND, SHARD, false) && founding.writes(start + 5 * SECOND, SHARD, false));
+    founding.founded(SHARD);
+    assert!(!founding.writes(start + 6 * SECOND, SHARD, false), "another group under the same number");
+}
+
+#[test]
+fn a_replica_is_taken_out_of_use_only_where_the_others_suffice() {
+    let told: [(&[&[u64]], &[u64], bool); 8] = [
+        (&[&[1]], &[], false),
+        (&[&[1, 2]], &[], false),
+        (&[&[1, 2, 3]], &[], true),
+        (&[&[1, 2, 3]], &[3], false),
+        (&[&[1, 2, 3, 4, 5]], &[5], true),
+        (&[&[1, 2, 3, 4, 5]], &[4, 5], false),
+        (&[&[1, 2, 3], &[2, 4, 5]], &[], true),
+        (&[&[1, 2, 3], &[2, 4, 5]], &[3], false),
+    ];
+    for (voters, down, spared) in told {
+        let members = Members {
+            voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
+            replicas: voters.concat().into_iter().map(|replica| (replica, NodeId(replica))).collect(),
+        };
+        assert_eq!(spares(NodeId(1), &members, |node| !down.contains(&node.0)), spared, "{voters:?} without {down:?}");
+    }
+}
+
+#[test]
+fn a_failed_replica_is_replaced_once_others_lead_and_its_successor_is_known() {
+    let start = origin();
+    // (at, given, had, is_led, what is to be done)
+    let told = [
+        (0, 7, Some(7), false, Repair::Wait),
+        (0, 7, Some(7), true, Repair::Ask(7)),
+        (4, 7, Some(7), true, Repair::Wait),
+        (5, 7, Some(7), true, Repair::Ask(7)),
+        // An old copy of the registry.
+        (6, 5, Some(7), true, Repair::Wait),
+        (6, 9, Some(7), false, Repair::Renew(9)),
+    ];
+    // A damaged journal does not tell which replica it was: what was asked for does.
+    let untold =
+        [(0, 7, None, true, Repair::Ask(7)), (1, 7, None, true, Repair::Wait), (2, 9, None, true, Repair::Renew(9))];
+    for steps in [&told[..], &untold[..]] {
+        let mut repairs = Repairs::default();
+        for (at, given, had, is_led, repair) in steps {
+            assert_eq!(repairs.next(start + *at * SECOND, SHARD, *given, *had, *is_led), *repair, "{at} s: {given}");
+        }
+        repairs.renewed(SHARD);
+        assert_eq!(repairs.next(start + 7 * SECOND, SHARD, 9, None, true), Repair::Ask(9), "the next one failed, too");
+    }
+}
+
+#[test]
+fn successors_are_preferred_ready_and_fit() {
+    let voter = |node, is_ready, is_fit| Voter { node: NodeId(node), is_ready, is_fit };
+    let others = [voter(2, true, true), voter(3, true, false), voter(4, true, true), voter(5, false, true)];
+    // (preferred, gives up, successor)
+    for (preferred, gives_up, next) in [
+        (1, false, None),
+        (2, false, Some(2)),
+        (3, false, None),
+        (5, false, None),
+        (2, true, Some(2)),
+        (3, true, Some(4)),
+        (1, true, Some(4)),
+    ] {
+        let found = successor(Some(NodeId(preferred)), gives_up, &others);
+        assert_eq!(found, next.map(NodeId), "{preferred}, gives up: {gives_up}");
+    }
+    let mut asked = BTreeMap::new();
+    let order: Vec<u64> = (0..5)
+        .map(|_| {
+            let next = next_to_ask(Some(NodeId(4)), &others, &asked).expect("some are ready");
+            *asked.entry(next).or_default() += 1;
+            next.0
+        })
+        .collect();
+    assert_eq!(order, [4, 2, 3, 4, 2]);
+    assert_eq!(next_to_ask(None, &others[3..], &asked), None);
+}
+
+#[test]
+fn few_groups_are_handed_over_in_a_round_and_none_again_soon() {
+    let mut successions = Successions::default();
+    let start = origin();
+    let round = |successions: &mut Successions, now| {
+        successions.begin(now);
+        let mut handed: Vec<u64> = (0..6).collect();
+        handed.retain(|id| {
+            let may = successions.may(RaftGroup(*id));
+            if may {
+                successions.handed(now, RaftGroup(*id));
+            }
+            may
+        });
+        handed
+    };
+    assert_eq!(round(&mut successions, start), [0, 1, 2, 3]);
+    assert_eq!(round(&mut successions, start + SECOND), [4, 5]);
+    assert_eq!(round(&mut successions, start + 30 * SECOND), [0, 1, 2, 3]);
+}
+
+#[test]
+fn the_table_is_planned_when_all_founders_are_there_and_moves_come_to_their_end() {
+    let start = origin();
+    let new = state(3, &[]);
+    assert_eq!(plan_shards(&new, &absences(&new, &[3], start), &Default::default()), None, "3 is not there yet");
+    let first = plan_shards(&new, &Absences::default(), &Default::default()).expect("a plan");
+    assert_eq!(first.shards.len(), 1);
+
+    let in_place: &[(u64, u64)] = &[(11, 1), (12, 2), (13, 3)];
+    let formed = state(4, &[(in_place, &[])]);
+    let gone = |node| [NodeId(node)].into();
+    assert_eq!(plan_shards(&formed, &absences(&formed, &[3], start), &Default::default()), None, "3 may come back");
+    let replaced = plan_shards(&formed, &absences(&formed, &[3], start), &gone(3)).expect("a plan");
+    assert_eq!(replaced.shards[0].nodes.iter().copied().collect::<std::collections::BTreeSet<_>>(), [1, 2, 4].into());
+    let moving = state(4, &[(in_place, &[(11, 1), (12, 2), (24, 4)])]);
+    assert_eq!(plan_shards(&moving, &Absences::default(), &gone(3)), None, "it is on its way");
+    assert!(plan_shards(&moving, &Absences::default(), &gone(4)).is_some(), "it cannot come to its end");
+}
+
+#[test]
+fn an_edge_node_takes_nobodys_place() {
+    let mut record = state(4, &[(&[(11, 1), (12, 2), (13, 3)], &[])]).to_proto();
+    record.nodes[3].edge = true;
+    let with_edge = State::from_proto(record).expect("a good state");
+    let gone = [NodeId(3)].into();
+    let shards = plan_shards(&with_edge, &Absences::default(), &gone).map(|plan| plan.shards).unwrap_or_default();
+    assert!(shards.iter().all(|shard| !shard.nodes.contains(&4)), "{shards:?}");
+    let voters: BTreeMap<u64, NodeId> = (1..=3).map(|id| (id, NodeId(id))).collect();
+    let group = Seated { replicas: voters.clone(), voters };
+    let seats = plan_seats(&with_edge, &group, &Absences::default(), &gone, 5).map(|plan| plan.nodes);
+    assert!(seats.is_none_or(|seats| !seats.contains(&4)));
+}
+
+#[test]
+fn seats_change_one_at_a_time() {
+    let start = origin();
+    let five = state(5, &[]);
+    let seated = |ids: &[u64]| -> BTreeMap<u64, NodeId> { ids.iter().map(|id| (*id, NodeId(*id))).collect() };
+    let group = Seated { replicas: seated(&[1, 2, 3]), voters: seated(&[1, 2, 3]) };
+    let plan = |group: &Seated, down: &[u64], gone: &[u64]| {
+        let gone = gone.iter().copied().map(NodeId).collect();
+        plan_seats(&five, group, &absences(&five, down, start), &gone, 5).map(|plan| plan.nodes)
+    };
+    assert_eq!(plan(&group, &[], &[]), Some(vec![1, 2, 3, 4]));
+    assert_eq!(plan(&group, &[4], &[]), None, "with 4 away there are four nodes, and three seats are enough");
+    let filling = Seated { voters: seated(&[1, 2]), ..group.clone() };
+    assert_eq!(plan(&filling, &[], &[]), None, "3 does not vote yet");
+    assert_eq!(plan(&filling, &[3], &[3]), Some(vec![1, 2, 4]), "3 never will");
+    let leaving = Seated { replicas: seated(&[1, 2, 3, 9]), ..group };
+    assert_eq!(plan(&leaving, &[], &[]), None, "9 is still a part of the group");
+}

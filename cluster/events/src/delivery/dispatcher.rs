@@ -1,0 +1,524 @@
+//! The dispatcher: takes in what consumers and the log do, and says what is given out.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use weft_cluster_base::ids::Epoch;
+
+use super::consumers::Consumers;
+use super::ranges::{Answer, merged};
+use super::timers::{Place, Timers};
+use super::window::{Phase, Window};
+use super::{
+    Config, ConsumerId, Delivery, Effect, Failures, Input, NACK_DELAY_MAX, OffsetRange, Outline, ProposedRange,
+    REDRIVE_OFFSETS_FROM, RefusedBecause, Verdict,
+};
+
+/// Dispatch of one group on the partitions of one shard, for one epoch.
+#[derive(Debug)]
+pub struct Dispatcher {
+    config: Config,
+    epoch: Epoch,
+    windows: BTreeMap<u32, Window>,
+    consumers: Consumers,
+    /// The consumers that isolate suspects.
+    isolating: BTreeSet<ConsumerId>,
+    timers: Timers,
+    /// To be given out again: before anything new.
+    again: VecDeque<Place>,
+    /// To be given out, with the consumer that had the one before of its key.
+    ready: VecDeque<(Place, Option<ConsumerId>)>,
+    /// Ready, in partitions of which as much is out as may be.
+    held_back: BTreeMap<u32, VecDeque<(Place, Option<ConsumerId>)>>,
+}
+
+impl Dispatcher {
+    /// A dispatcher with no partitions and no consumers. `seed`: for the jitter of backoffs and the turns of newcomers.
+    pub fn new(epoch: Epoch, config: Config, seed: u64) -> Dispatcher {
+        let config = Config { lookahead_events: config.lookahead_events.max(1), ..config };
+        Dispatcher {
+            config,
+            epoch,
+            windows: BTreeMap::new(),
+            // The timers have the seed itself.
+            consumers: Consumers::new(!seed),
+            isolating: BTreeSet::new(),
+            timers: Timers::new(seed),
+            again: VecDeque::new(),
+            ready: VecDeque::new(),
+            held_back: BTreeMap::new(),
+        }
+    }
+
+    /// Takes one input; what is to be done is added to `effects`. `now` never goes back.
+    pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
+        match input {
+            Input::Open { partition, dispatch, cursor, failed } => {
+                self.close(partition);
+                self.windows.insert(partition, Window::new(dispatch, cursor, failed));
+            }
+            Input::Configure(config) => {
+                let Config { lookahead_events, aside_events, .. } = self.config;
+                self.config = Config { lookahead_events, aside_events, ..config };
+            }
+            Input::Redeliver { partition, offset, bytes, failures } => {
+                let window = self.windows.get_mut(&partition);
+                let phase = window.and_then(|window| window.redeliver(now, offset, bytes, failures, &self.config));
+                self.enter((partition, offset), phase);
+            }
+            Input::Trim { partition, start } => self.trim(partition, start),
+            Input::Close { partition } => self.close(partition),
+            Input::Missing { partition, offset } => self.missing((partition, offset), effects),
+            Input::Events { partition, base, events } => self.events(now, partition, base, &events, effects),
+            Input::Join { consumer, credit, room } => {
+                self.leave(now, consumer, true, effects);
+                self.consumers.add(consumer, credit, room);
+            }
+            Input::Isolate { consumer } => drop(self.isolating.insert(consumer)),
+            Input::Sole { consumer, range, is_sole } => {
+                for (partition, offset) in self.held(consumer, vec![range]) {
+                    self.window(partition).blame(offset).is_sole = is_sole;
+                }
+            }
+            Input::Leave { consumer, lost } => self.leave(now, consumer, lost, effects),
+            Input::Credit { consumer, events } => self.consumers.grant(consumer, events),
+            Input::Room { consumer, bytes } => self.consumers.make_room(consumer, bytes),
+            Input::Ack { consumer, token, ranges } => {
+                let Answer { propose, refused } = self.ack(consumer, ranges);
+                effects.push(Effect::Ack { token, propose, refused });
+            }
+            Input::Nack { consumer, ranges, verdict } => self.nack(now, consumer, ranges, &verdict, effects),
+            Input::Extend { consumer, ranges } => self.extend(now, consumer, ranges),
+            Input::Committed { partition, ranges } => self.committed(partition, &ranges),
+            Input::Tick => {}
+        }
+        self.expire(now, effects);
+        self.dispatch(now, effects);
+        self.consumers.flush(effects);
+        self.want(effects);
+        let windows = &self.windows;
+        let in_flight = self.in_flight();
+        self.timers.sweep(in_flight, |at, place| deadline_of(windows, place) == Some(at));
+    }
+
+    /// When to call with `Tick`, at the latest.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.timers.next()
+    }
+
+    /// Events given out and not acked.
+    pub fn in_flight(&self) -> usize {
+        self.windows.values().map(Window::in_flight).sum()
+    }
+
+    /// The same for each partition that is served.
+    pub fn in_flight_by_partition(&self) -> impl Iterator<Item = (u32, usize)> {
+        self.windows.iter().map(|(partition, window)| (*partition, window.in_flight()))
+    }
+
+    /// Events looked at: in flight, waiting, or acked behind one that is not.
+    pub fn looked_at(&self) -> usize {
+        self.windows.values().map(Window::len).sum()
+    }
+
+    /// Partitions of which no further events are looked at, whatever their keys, until some of those that take long are done.
+    pub fn stalled(&self) -> usize {
+        self.windows.values().filter(|window| window.is_stalled(self.quarter(), &self.config)).count()
+    }
+
+    /// Returns the dispatch number with which a partition was last opened. It changes only when the partition's earlier deliveries
+    /// become stale.
+    pub fn dispatch_number(&self, partition: u32) -> Option<u32> {
+        self.windows.get(&partition).map(Window::dispatch)
+    }
+
+    /// Whether an event must reach its consumer alone.
+    pub fn is_suspect(&self, partition: u32, offset: u64) -> bool {
+        self.config.max_deliveries.is_some()
+            && self.windows.get(&partition).is_some_and(|window| window.is_suspect(offset))
+    }
+
+    /// Whether any event is a suspect. A new dispatcher would know only those on their last attempt.
+    pub fn has_suspects(&self) -> bool {
+        self.config.max_deliveries.is_some() && self.windows.values().any(Window::has_suspects)
+    }
+
+    fn window(&mut self, partition: u32) -> &mut Window {
+        self.windows.get_mut(&partition).expect("the event was just found there")
+    }
+
+    fn trim(&mut self, partition: u32, start: u64) {
+        let Some(last) = start.checked_sub(1) else { return };
+        self.committed(partition, &[(0, last)]);
+        if let Some(window) = self.windows.get_mut(&partition) {
+            window.begin_at(start);
+        }
+    }
+
+    fn close(&mut self, partition: u32) {
+        if self.windows.remove(&partition).is_some() {
+            self.timers.forget(partition);
+            self.held_back.remove(&partition);
+            self.again.retain(|place| place.0 != partition);
+            self.ready.retain(|(place, _)| place.0 != partition);
+        }
+    }
+
+    fn events(&mut self, now: Instant, partition: u32, base: u64, events: &[Outline], effects: &mut Vec<Effect>) {
+        let Some(window) = self.windows.get_mut(&partition) else { return };
+        let ready = &mut self.ready;
+        let timers = &mut self.timers;
+        let mut skipped = Answer::default();
+        let passed = window.extend(now, base, events, &self.config, |offset, phase| match phase {
+            Phase::Acked => skipped.propose(partition, offset),
+            Phase::Backoff(at) => timers.backoff(at, (partition, offset)),
+            _ => ready.push_back(((partition, offset), None)),
+        });
+        if !skipped.propose.is_empty() {
+            effects.push(Effect::Skip { propose: skipped.propose });
+        }
+        if !passed.is_empty() {
+            let propose = passed.into_iter().map(|(first, last)| ProposedRange { partition, first, last }).collect();
+            effects.push(Effect::Pass { propose });
+        }
+    }
+
+    /// What a consumer was to get, and did not, costs it nothing.
+    fn missing(&mut self, place: Place, effects: &mut Vec<Effect>) {
+        let Some(Phase::InFlight(consumer, _)) = self.phase(place) else { return };
+        let (partition, offset) = place;
+        let window = self.windows.get_mut(&partition).expect("its phase was just read");
+        let bytes = window.bytes(offset);
+        let next = window.finish(offset, Phase::Acked);
+        self.ready.extend(next.map(|next| ((partition, next), Some(consumer))));
+        self.consumers.answered(consumer, 1);
+        self.consumers.grant(consumer, 1);
+        self.consumers.make_room(consumer, u64::from(bytes));
+        effects.push(Effect::Pass { propose: vec![ProposedRange { partition, first: offset, last: offset }] });
+    }
+
+    /// An event that comes back from before is ready, or waits for its next try.
+    fn enter(&mut self, place: Place, phase: Option<Phase>) {
+        match phase {
+            Some(Phase::Backoff(at)) => self.timers.backoff(at, place),
+            Some(_) => self.again.push_back(place),
+            None => {}
+        }
+    }
+
+    fn leave(&mut self, now: Instant, gone: ConsumerId, lost: bool, effects: &mut Vec<Effect>) {
+        self.consumers.remove(gone);
+        self.isolating.remove(&gone);
+        let held = |(partition, window): (&u32, &Window)| {
+            let partition = *partition;
+            window.held_by(gone).into_iter().map(move |offset| (partition, offset))
+        };
+        for place in self.windows.iter().flat_map(held).collect::<Vec<_>>() {
+            if lost {
+                self.fail_unanswered(now, place, "its consumer was lost", effects);
+            } else {
+                self.return_ready(place);
+            }
+        }
+    }
+
+    /// A delivery ended with a crash or a missed deadline, which another event may have caused.
+    fn fail_unanswered(&mut self, now: Instant, place: Place, why: &str, effects: &mut Vec<Effect>) {
+        let (partition, offset) = place;
+        let max_deliveries = self.config.max_deliveries;
+        let window = self.window(partition);
+        let blame = *window.blame(offset);
+        window.blame(offset).is_suspect = max_deliveries.is_some();
+
+        let would_park = |max| window.failures(offset).saturating_add(1) >= max;
+        // A suspect that was not alone was still waiting for its turn in the session.
+        let is_excused = max_deliveries.map(would_park).is_some_and(|would_park| would_park || blame.is_suspect);
+        if is_excused && !blame.is_sole {
+            self.return_ready(place);
+        } else {
+            self.fail(now, place, |_| Duration::ZERO, why, effects);
+        }
+    }
+
+    /// A delivery has failed. The event is given out again, unless it has failed too often; `wait`: how long after so many
+    /// failures.
+    fn fail(
+        &mut self,
+        now: Instant,
+        place: Place,
+        wait: impl FnOnce(u32) -> Duration,
+        why: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (partition, offset) = place;
+        let window = self.windows.get_mut(&partition).expect("it was just looked up there");
+        let count = window.failed(offset);
+        if self.config.max_deliveries.is_some_and(|max| count >= max) {
+            return self.park(place, why, effects);
+        }
+        let due = now + wait(count);
+        if due > now {
+            window.set(offset, Phase::Backoff(due));
+            self.timers.backoff(due, place);
+        } else {
+            self.return_ready(place);
+        }
+        effects.push(Effect::Failed { partition, offset, failures: Failures { count, due } });
+    }
+
+    /// Gives an event up, and lets its lane go on.
+    fn park(&mut self, place: Place, why: &str, effects: &mut Vec<Effect>) {
+        let (partition, offset) = place;
+        let window = self.windows.get_mut(&partition).expect("it was just looked up there");
+        let failures = window.failures(offset);
+        let next = window.finish(offset, Phase::Acked);
+        self.ready.extend(next.map(|next| ((partition, next), None)));
+        effects.push(Effect::Park { partition, offset, failures, reason: why.to_owned() });
+    }
+
+    fn ack(&mut self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Answer {
+        let mut answer = Answer::default();
+        let mut answered = 0;
+        let mut looks = ACKED_AGAIN_MAX;
+        for range in self.joined(ranges) {
+            if !self.is_present(&range) {
+                self.ack_again(range, &mut looks, &mut answer);
+            } else if let Some(window) = self.windows.get_mut(&range.partition) {
+                let ready = &mut self.ready;
+                for offset in window.clip(range.first, range.last) {
+                    match window.phase(offset) {
+                        Some(Phase::InFlight(holder, _)) if holder == consumer => {
+                            answered += 1;
+                            answer.propose(range.partition, offset);
+                            let next = window.finish(offset, Phase::Acked);
+                            ready.extend(next.map(|next| ((range.partition, next), Some(consumer))));
+                        }
+                        // Said again before it is committed: the answer must wait for that, too.
+                        Some(Phase::Acked) => answer.propose(range.partition, offset),
+                        // `None`: it was committed, and went with the one before it of its key.
+                        Some(Phase::Committed) | None => {}
+                        _ => answer.refuse(OffsetRange { first: offset, last: offset, ..range }, NOT_IN_FLIGHT),
+                    }
+                }
+                let unknown = range.first.max(window.next_offset());
+                if unknown <= range.last && unknown < REDRIVE_OFFSETS_FROM {
+                    answer.refuse(OffsetRange { first: unknown, ..range }, NOT_IN_FLIGHT);
+                }
+            } else {
+                answer.refuse(range, RefusedBecause::UnknownPartition);
+            }
+        }
+        self.consumers.answered(consumer, answered);
+        answer
+    }
+
+    /// Ranges as `merged` has them. Of those whose dispatch counts it does not matter which one that is.
+    fn joined(&self, mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+        for range in &mut ranges {
+            let since = self.windows.get(&range.partition).map_or(0, Window::dispatch);
+            if range.epoch != self.epoch || range.dispatch >= since {
+                range.dispatch = 0;
+            }
+        }
+        merged(ranges)
+    }
+
+    /// Whether what one of these ranges names was given out in this epoch, and not before a seek.
+    fn is_present(&self, range: &OffsetRange) -> bool {
+        (range.epoch, range.dispatch) == (self.epoch, 0)
+    }
+
+    /// An ack of another epoch: its answer was lost with the owner it went to. What that one has committed is
+    /// acked, and the consumer is told so; the rest was void when the epoch ended. The same goes for what was given out before a seek.
+    /// `looks`: how many more offsets the whole ack may look at.
+    fn ack_again(&self, range: OffsetRange, looks: &mut u64, answer: &mut Answer) {
+        let Some(window) = self.windows.get(&range.partition) else {
+            return answer.refuse(range, RefusedBecause::UnknownPartition);
+        };
+        let reason = if range.epoch == self.epoch { NOT_IN_FLIGHT } else { RefusedBecause::StaleEpoch };
+        for offset in window.set_aside(range.first, range.last).filter(|offset| !window.is_committed(*offset)) {
+            answer.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
+        }
+        let first = range.first.max(window.unsure_from());
+        let looked_at = first.saturating_add(*looks);
+        for offset in (first..=range.last).take_while(|offset| *offset < looked_at) {
+            *looks -= 1;
+            if !window.is_committed(offset) {
+                answer.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
+            }
+        }
+        if looked_at <= range.last {
+            answer.refuse(OffsetRange { first: looked_at, ..range }, reason);
+        }
+    }
+
+    fn nack(
+        &mut self,
+        now: Instant,
+        consumer: ConsumerId,
+        ranges: Vec<OffsetRange>,
+        verdict: &Verdict,
+        effects: &mut Vec<Effect>,
+    ) {
+        let held = self.held(consumer, ranges);
+        self.consumers.answered(consumer, held.len() as u64);
+        // What is given back together comes again together, in order: then its acks are one range, and not one for each event.
+        let backoff = self.config.backoff;
+        let roll = self.timers.roll();
+        for place in held {
+            match verdict {
+                Verdict::Again(delay, reason) => {
+                    let wait = |failures: u32| match delay.is_zero() {
+                        true => backoff.pause(failures.saturating_sub(1), roll),
+                        false => (*delay).min(NACK_DELAY_MAX),
+                    };
+                    let why = if reason.is_empty() { "its consumers gave it back" } else { reason };
+                    self.window(place.0).blame(place.1).is_suspect = false;
+                    self.fail(now, place, wait, why, effects);
+                }
+                Verdict::Park(reason) => {
+                    self.windows.get_mut(&place.0).expect("`held` found it there").failed(place.1);
+                    self.park(place, reason, effects);
+                }
+                Verdict::Release => {
+                    self.window(place.0).uncount_attempt(place.1);
+                    self.return_ready(place);
+                }
+            }
+        }
+    }
+
+    fn extend(&mut self, now: Instant, consumer: ConsumerId, ranges: Vec<OffsetRange>) {
+        let deadline = now + self.config.ack_deadline;
+        for (partition, offset) in self.held(consumer, ranges) {
+            let window = self.windows.get_mut(&partition).expect("`held` found it there");
+            window.set(offset, Phase::InFlight(consumer, deadline));
+            self.timers.deadline(deadline, (partition, offset));
+        }
+    }
+
+    /// What of these ranges is in flight for a consumer.
+    fn held(&self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Vec<Place> {
+        let mut held = Vec::new();
+        for range in self.joined(ranges).into_iter().filter(|range| self.is_present(range)) {
+            let Some(window) = self.windows.get(&range.partition) else { continue };
+            let holds = |offset: &u64| matches!(window.phase(*offset), Some(Phase::InFlight(id, _)) if id == consumer);
+            held.extend(window.clip(range.first, range.last).filter(holds).map(|offset| (range.partition, offset)));
+        }
+        held
+    }
+
+    fn committed(&mut self, partition: u32, ranges: &[(u64, u64)]) {
+        let Some(window) = self.windows.get_mut(&partition) else { return };
+        for (first, last) in ranges {
+            for offset in window.clip(*first, *last) {
+                // One that only led to others of its key goes with the one before it.
+                if window.phase(offset).is_some() {
+                    let next = window.finish(offset, Phase::Committed);
+                    self.ready.extend(next.map(|next| ((partition, next), None)));
+                }
+            }
+            window.pass_over(*first, *last);
+        }
+        window.trim();
+    }
+
+    fn expire(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        while let Some((at, place)) = self.timers.pop_deadline(now) {
+            if deadline_of(&self.windows, place) == Some(at) {
+                self.fail_unanswered(now, place, "its ack deadline passed", effects);
+            }
+        }
+        while let Some((at, place)) = self.timers.pop_backoff(now) {
+            if self.phase(place) == Some(Phase::Backoff(at)) {
+                self.return_ready(place);
+            }
+        }
+    }
+
+    fn return_ready(&mut self, place: Place) {
+        self.windows.get_mut(&place.0).expect("its phase was just read").set(place.1, Phase::Ready);
+        self.again.push_back(place);
+    }
+
+    fn dispatch(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if self.config.paused {
+            return;
+        }
+        self.let_go();
+        let deadline = now + self.config.ack_deadline;
+        while self.consumers.free() > 0 {
+            let again = self.again.pop_front().map(|place| (place, None));
+            let Some((place, preferred)) = again.or_else(|| self.ready.pop_front()) else { break };
+            if self.phase(place) != Some(Phase::Ready) {
+                continue;
+            }
+            let window = self.windows.get_mut(&place.0).expect("its phase was just read");
+            if window.is_over(place.1, now) {
+                let next = window.finish(place.1, Phase::Acked);
+                self.ready.extend(next.map(|next| ((place.0, next), None)));
+                effects.push(Effect::Expire { partition: place.0, offset: place.1 });
+                continue;
+            }
+            if window.in_flight() >= self.config.max_in_flight {
+                self.held_back.entry(place.0).or_default().push_back((place, preferred));
+                continue;
+            }
+            let consumer = self.consumers.choose(preferred).expect("there is free credit");
+            let (attempt, bytes) = window.deliver(place.1, consumer, deadline);
+            window.blame(place.1).is_sole = !self.isolating.contains(&consumer);
+            self.timers.deadline(deadline, place);
+            self.consumers.give(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
+        }
+    }
+
+    /// Puts what was held back in front, as far as its partitions may give out more.
+    fn let_go(&mut self) {
+        let Dispatcher { held_back, windows, ready, config, .. } = self;
+        held_back.retain(|partition, places| {
+            let in_flight = windows.get(partition).map_or(0, Window::in_flight);
+            let may_go = config.max_in_flight.saturating_sub(in_flight).min(places.len());
+            places.drain(..may_go).rev().for_each(|place| ready.push_front(place));
+            !places.is_empty()
+        });
+    }
+
+    /// Asks for more only while someone would take it, so that memory follows the consumers and not the backlog; and
+    /// by quarters of the window, so that a batch is not read again for each event.
+    fn want(&mut self, effects: &mut Vec<Effect>) {
+        let enough = (self.again.len() + self.ready.len()) as u64 >= self.consumers.free();
+        if enough || self.config.paused {
+            return;
+        }
+        let quarter = self.quarter();
+        for (partition, window) in &mut self.windows {
+            if window.wanted || self.held_back.contains_key(partition) {
+                continue;
+            }
+            window.make_room(quarter, &self.config);
+            if window.room(&self.config) >= quarter {
+                window.wanted = true;
+                effects.push(Effect::WantMore { partition: *partition, from: window.next_offset() });
+            }
+        }
+    }
+
+    fn quarter(&self) -> usize {
+        self.config.lookahead_events.div_ceil(4)
+    }
+
+    fn phase(&self, place: Place) -> Option<Phase> {
+        self.windows.get(&place.0)?.phase(place.1)
+    }
+}
+
+/// Offsets of other epochs that are looked at for one ack; what is beyond is refused.
+const ACKED_AGAIN_MAX: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
+const NOT_IN_FLIGHT: RefusedBecause = RefusedBecause::NotInFlight;
+
+fn deadline_of(windows: &BTreeMap<u32, Window>, place: Place) -> Option<Instant> {
+    match windows.get(&place.0)?.phase(place.1)? {
+        Phase::InFlight(_, deadline) => Some(deadline),
+        _ => None,
+    }
+}

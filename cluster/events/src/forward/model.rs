@@ -1,0 +1,289 @@
+//! A publisher's window through lost answers, failovers and late messages, against the promises. The world is a log, an owner
+//! that knows the last batches of the producer, and messages under way.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use weft_cluster_base::errors::{error, not_owner, outcome_unknown};
+use weft_cluster_base::ids::Epoch;
+use weft_cluster_base::testing;
+use weft_proto::v1::{ErrorCode, Retry};
+
+use super::tests::packed;
+use super::*;
+
+const NODES: u64 = 3;
+const FIRST: Owner = Owner { node: NodeId(1), epoch: Epoch(1) };
+/// Rounds within which all is answered once the faults are over: more than there can be batches.
+const ROUNDS_MAX: usize = 2_000;
+
+#[derive(Clone, Debug)]
+enum Step {
+    Publish(usize),
+    /// The oldest message to a node comes to it.
+    Arrive(u64),
+    /// The n-th of the answers that wait comes back.
+    Answer(usize),
+    /// Nobody waits any longer for the n-th attempt. Its message may still arrive.
+    GiveUp(usize),
+    /// A link is lost, with all that was on it.
+    Cut(u64),
+    /// Another node owns the partition.
+    Elect(u64),
+    /// The view shows the owner that there is; or it has changed in other things.
+    View(bool),
+    /// The owner has no room for the next batch.
+    Overload,
+    Wait(u64),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let node = || 1..=NODES;
+    prop_oneof![
+        6 => (1..9usize).prop_map(Step::Publish),
+        12 => node().prop_map(Step::Arrive),
+        12 => (0..20usize).prop_map(Step::Answer),
+        1 => (0..20usize).prop_map(Step::GiveUp),
+        1 => node().prop_map(Step::Cut),
+        1 => node().prop_map(Step::Elect),
+        2 => any::<bool>().prop_map(Step::View),
+        1 => Just(Step::Overload),
+        4 => (0..150u64).prop_map(Step::Wait),
+    ]
+}
+
+/// One send of a batch.
+#[derive(Clone, Copy, Debug)]
+struct Message {
+    attempt: u64,
+    publish: usize,
+    to: u64,
+}
+
+/// What became of a batch that was given to the window once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Open,
+    Stored,
+    /// It is not stored, and never will be.
+    Refused,
+    Unknown,
+}
+
+struct World {
+    window: Window<usize>,
+    now: Instant,
+    /// With a producer's numbers.
+    numbered: bool,
+    /// What was given to the window: the bytes, the batch's number, and what became of it.
+    publishes: Vec<(Bytes, u64, Fate)>,
+    /// Batches that were ever published.
+    batches: u64,
+    /// What is stored, by its number.
+    log: Vec<u64>,
+    owner: Owner,
+    shown: Option<Owner>,
+    overloaded: bool,
+    under_way: Vec<Message>,
+    /// Attempts that the window waits for.
+    awaited: BTreeMap<u64, usize>,
+    answers: Vec<(u64, Result<Receipt, Error>)>,
+}
+
+impl World {
+    fn new(numbered: bool) -> World {
+        World {
+            window: Window::default(),
+            now: testing::origin(),
+            numbered,
+            publishes: Vec::new(),
+            batches: 0,
+            log: Vec::new(),
+            owner: FIRST,
+            shown: Some(FIRST),
+            overloaded: false,
+            under_way: Vec::new(),
+            awaited: BTreeMap::new(),
+            answers: Vec::new(),
+        }
+    }
+
+    fn step(&mut self, step: Step) {
+        match step {
+            Step::Publish(count) => {
+                self.publish_again();
+                (0..count).for_each(|_| {
+                    self.publish(self.batches);
+                    self.batches += 1;
+                });
+            }
+            Step::Arrive(node) => self.arrive(node),
+            Step::Answer(n) if !self.answers.is_empty() => {
+                let (attempt, outcome) = self.answers.remove(n % self.answers.len());
+                self.end(attempt, outcome);
+            }
+            Step::GiveUp(n) => {
+                let unanswered = |attempt: &&u64| !self.answers.iter().any(|(answered, _)| answered == *attempt);
+                let waits: Vec<u64> = self.awaited.keys().filter(unanswered).copied().collect();
+                if !waits.is_empty() {
+                    self.end(waits[n % waits.len()], Err(outcome_unknown("no answer in time")));
+                }
+            }
+            Step::Cut(node) => {
+                let (lost, rest) = std::mem::take(&mut self.under_way).into_iter().partition(|it| it.to == node);
+                self.under_way = rest;
+                let lost: Vec<Message> = lost;
+                lost.iter().for_each(|message| self.answer(message.attempt, Err(outcome_unknown("the link was lost"))));
+            }
+            Step::Elect(node) => self.owner = Owner { node: NodeId(node), epoch: Epoch(self.owner.epoch.0 + 1) },
+            Step::View(newest) => {
+                self.shown = if newest { Some(self.owner) } else { self.shown };
+                self.shown.into_iter().for_each(|owner| self.input(Input::View(owner)));
+            }
+            Step::Overload => self.overloaded = true,
+            Step::Wait(ms) => self.now += Duration::from_millis(ms),
+            Step::Answer(_) => {}
+        }
+        self.input(Input::Tick);
+    }
+
+    fn publish(&mut self, number: u64) {
+        let packed = packed(self.numbered.then_some(number));
+        let tag = self.publishes.len();
+        self.publishes.push((packed.clone(), number, Fate::Open));
+        let deadline = self.now + Duration::from_secs(30);
+        self.input(Input::Publish(Batch { packed, span: None, ack: Ack::Committed, deadline, tag }));
+    }
+
+    /// Once all is answered, a client that numbers its batches goes on with what is missing.
+    fn publish_again(&mut self) {
+        if self.numbered && self.window.is_empty() {
+            (self.log.len() as u64..self.batches).for_each(|number| self.publish(number));
+        }
+    }
+
+    /// The attempt's answer is on its way back, if anybody waits for it.
+    fn answer(&mut self, attempt: u64, outcome: Result<Receipt, Error>) {
+        if self.awaited.contains_key(&attempt) {
+            self.answers.push((attempt, outcome));
+        }
+    }
+
+    fn end(&mut self, attempt: u64, outcome: Result<Receipt, Error>) {
+        self.awaited.remove(&attempt).expect("each attempt ends once");
+        self.input(Input::Ended { attempt, outcome, roll: 0.5 });
+    }
+
+    fn arrive(&mut self, node: u64) {
+        let Some(oldest) = self.under_way.iter().position(|message| message.to == node) else { return };
+        let message = self.under_way.remove(oldest);
+        let outcome = self.store(message);
+        self.answer(message.attempt, outcome);
+    }
+
+    /// What the node says that a message has come to.
+    fn store(&mut self, message: Message) -> Result<Receipt, Error> {
+        let number = self.publishes[message.publish].1;
+        if message.to != self.owner.node.0 {
+            return Err(not_owner(message.attempt.is_multiple_of(2).then_some(self.owner.node), "elsewhere"));
+        }
+        if std::mem::take(&mut self.overloaded) {
+            return Err(error(ErrorCode::Overloaded, "full"));
+        }
+        let next = self.log.len() as u64;
+        if self.numbered && number > next {
+            return Err(error(ErrorCode::SequenceGap, "a gap"));
+        }
+        if self.numbered && number < next {
+            let known = next - number <= PRODUCER_BATCHES_KEPT as u64;
+            assert!(known || !self.awaited.contains_key(&message.attempt), "the receipt of {number} is forgotten");
+            return Ok(Receipt::default());
+        }
+        assert!(self.numbered || !self.log.contains(&number), "{number} is stored twice");
+        let newest = self.publishes.iter().rfind(|publish| publish.1 == number).map(|publish| publish.2);
+        assert_ne!(newest, Some(Fate::Refused), "{number} is stored, and its publisher was told that it is not");
+        self.log.push(number);
+        Ok(Receipt::default())
+    }
+
+    fn input(&mut self, input: Input<usize>) {
+        let mut effects = Vec::new();
+        self.window.handle(self.now, input, &mut effects);
+        effects.into_iter().for_each(|effect| match effect {
+            Effect::Send { attempt, packed, redirect, .. } => self.send(attempt, &packed, redirect),
+            Effect::Answer(publish, outcome) => self.answered(publish, outcome),
+        });
+        let open = self.publishes.iter().filter(|(.., fate)| *fate == Fate::Open).count();
+        assert_eq!(self.window.len(), open, "it holds what has no answer, and nothing else");
+    }
+
+    fn send(&mut self, attempt: u64, packed: &Bytes, redirect: Option<Redirect>) {
+        let publish = self.publishes.iter().position(|(bytes, ..)| bytes.as_ptr() == packed.as_ptr());
+        let publish = publish.expect("it was published");
+        let believed = self.shown;
+        let to = redirect.filter(|redirect| redirect.believed == believed).map(|redirect| redirect.to);
+        let to = to.or(believed.map(|owner| owner.node));
+        self.window.sent(attempt, to, believed);
+        let open = |earlier: &usize| self.publishes[*earlier].2 == Fate::Open;
+        let first = (0..publish).find(open).unwrap_or(publish);
+        assert!(publish - first < IN_FLIGHT_MAX, "{publish} is sent while {first} has no answer");
+        let passed_over = (first..publish).filter(open).find(|earlier| !self.awaited.values().any(|it| it == earlier));
+        assert_eq!(passed_over, None, "{publish} is sent before one that goes before it");
+        self.awaited.insert(attempt, publish);
+        match to {
+            Some(to) => self.under_way.push(Message { attempt, publish, to: to.0 }),
+            None => self.answer(attempt, Err(error(ErrorCode::NoOwner, "nobody to ask"))),
+        }
+    }
+
+    fn answered(&mut self, publish: usize, outcome: Result<Receipt, Error>) {
+        let (_, number, fate) = &mut self.publishes[publish];
+        assert_eq!(*fate, Fate::Open, "one answer each");
+        let is_stored = self.log.contains(number);
+        *fate = match outcome {
+            Ok(_) => Fate::Stored,
+            Err(error) if matches!(error.retry(), Retry::Same | Retry::Never) => Fate::Refused,
+            Err(_) => Fate::Unknown,
+        };
+        match *fate {
+            Fate::Stored => assert!(is_stored, "{number} is not stored"),
+            Fate::Refused => assert!(!is_stored, "{number} is stored"),
+            _ => {}
+        }
+    }
+
+    /// The faults are over: all is answered, and what is missing can be published again.
+    fn settle(&mut self) {
+        self.overloaded = false;
+        for _ in 0..ROUNDS_MAX {
+            self.step(Step::View(true));
+            while let Some(message) = self.under_way.first() {
+                self.arrive(message.to);
+            }
+            while !self.answers.is_empty() {
+                self.step(Step::Answer(0));
+            }
+            self.step(Step::Wait(150));
+            self.publish_again();
+            if self.window.is_empty() {
+                return;
+            }
+        }
+        panic!("{} batches have no answer", self.window.len());
+    }
+}
+
+proptest! {
+    /// With numbers all is stored once and in order, whatever is lost; without, nothing is stored twice. Whoever is told that
+    /// a batch is not stored can rely on it.
+    #[test]
+    fn batches_are_stored_once_and_in_order(steps in proptest::collection::vec(step(), 1..150), numbered: bool) {
+        let mut world = World::new(numbered);
+        steps.into_iter().for_each(|step| world.step(step));
+        world.settle();
+        if numbered {
+            prop_assert!(world.log.iter().copied().eq(0..world.batches));
+        }
+    }
+}

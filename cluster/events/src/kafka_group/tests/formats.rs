@@ -1,0 +1,85 @@
+//! The formats of Kafka groups in logs and snapshots, and the hash that places them.
+
+use prost::Message;
+use weft_cluster_base::testing;
+use weft_fuzz::golden;
+use weft_proto::internal::v1::kafka_group_command::Command;
+use weft_proto::internal::v1::{
+    KafkaDeleteGroup, KafkaDeleteOffsets, KafkaExpire, KafkaMemberRecord, KafkaMembershipRecord, ShardState,
+};
+
+use super::*;
+
+/// Returns an entry with one command of each kind.
+fn entry() -> ShardEntry {
+    let member = KafkaMemberRecord {
+        member_id: "b".into(),
+        instance_id: "host".into(),
+        client_id: "app".into(),
+        client_host: "/10.0.0.1".into(),
+        session_timeout_ms: 45_000,
+        rebalance_timeout_ms: 300_000,
+        protocols: protocols(&["range"]),
+        assignment: "all".into(),
+        previous_id: "a".into(),
+    };
+    let update = KafkaMembershipRecord {
+        state: Phase::Stable.into(),
+        generation: 3,
+        protocol_type: "consumer".into(),
+        protocol: "range".into(),
+        leader: "b".into(),
+        members: vec![member],
+        removed: vec!["a".into()],
+    };
+    let offsets = vec![KafkaOffset { metadata: "note".into(), ..offset(2, 1_000) }, offset(3, 4)];
+    let commands = [
+        Command::Update(update),
+        Command::Commit(KafkaCommit { member: Some(instance("b", "host", 3)), offsets }),
+        Command::Delete(KafkaDeleteGroup {}),
+        Command::DeleteOffsets(KafkaDeleteOffsets { offsets: vec![offset(3, 0)] }),
+        Command::Expire(KafkaExpire { deleted_topics: vec![9] }),
+    ];
+    let command = |command| KafkaGroupCommand {
+        epoch: 7,
+        namespace: "default".into(),
+        group: "billing".into(),
+        stamp: Some(KafkaStamp { epoch: 7, sequence: 8 }),
+        command: Some(command),
+    };
+    ShardEntry { log_time_ms: 5_000, kafka_groups: commands.map(command).into(), ..ShardEntry::default() }
+}
+
+fn state() -> ShardState {
+    let mut state = State::default();
+    state.apply(LogPosition { term: 7, index: 1 }, entry(), &mut Outcome::default()).unwrap();
+    ShardState { kafka_groups: state.to_proto().kafka_groups, ..ShardState::default() }
+}
+
+#[test]
+fn commands_and_state_do_not_change() {
+    golden("kafka-group-commands", &entry().encode_to_vec());
+    golden("kafka-group-state", &state().encode_to_vec());
+}
+
+#[test]
+fn groups_keep_their_shards() {
+    let cases =
+        [("default", "billing", [0, 24, 387]), ("default", "", [0, 60, 975]), ("shop", "billing", [0, 50, 810])];
+    for (namespace, group, shards) in cases {
+        assert_eq!([1, 64, 1_024].map(|total| shard_of_group(namespace, group, total).0), shards);
+    }
+}
+
+#[test]
+fn fuzz_kafka_group_commands() {
+    weft_fuzz::run(&[entry().encode_to_vec(), state().encode_to_vec()], |input| {
+        let records = ShardState::decode(input).map(|state| state.kafka_groups).unwrap_or_default();
+        let mut store = GroupStore::from_proto(records);
+        for command in ShardEntry::decode(input).map(|entry| entry.kafka_groups).unwrap_or_default() {
+            let _ = store.apply(Epoch(7), weft_cluster_base::ids::Millis(5_000), command);
+        }
+        assert_eq!(GroupStore::from_proto(store.to_proto()).to_proto(), store.to_proto());
+        Coordinator::new(testing::origin(), Epoch(8), &store);
+    });
+}

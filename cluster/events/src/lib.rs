@@ -1,0 +1,21 @@
+//! The state machines of the event bus: shards, publishing, delivery and Kafka's consumer groups.
+//!
+//! - [`shard`] is the replicated state of a shard: offsets, producer sequences, cursors, delayed events and the outbox.
+//! - [`forward`] decides which batches the publisher's node sends to a shard leader, and which it retries.
+//! - [`delivery`] assigns a group's events to its consumers, and [`kafka_group`] coordinates Kafka's groups.
+//! - [`key_index`] finds the latest event of a key, [`schedule`] computes ticks, and [`outbox`] routes dead letters.
+//! - [`flow`] and [`stalls`] report on progress, and [`rejections`] builds the errors of these paths.
+//!
+//! Everything is synchronous and deterministic, and takes time as an argument. `weft-shard` and `weft-broker` perform the I/O.
+//! A shard's `apply` sees only that shard's state and log time, never the registry, because replicas have different views of it.
+
+pub mod delivery;
+pub mod flow;
+pub mod forward;
+pub mod kafka_group;
+pub mod key_index;
+pub mod outbox;
+pub mod rejections;
+pub mod schedule;
+pub mod shard;
+pub mod stalls;

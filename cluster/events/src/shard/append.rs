@@ -1,0 +1,285 @@
+//! Appends: a batch is checked, then it gets its offsets.
+
+use bytes::Bytes;
+use weft_batch::{Batch, BatchError, Producer, Stamp};
+use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, TopicId};
+use weft_proto::internal::v1::{Append, ConditionVerdict, Sequencing, Skipped};
+use weft_proto::v1::ErrorCode;
+
+use super::outbox::is_shard;
+use super::producers::KeptBatch;
+use super::skipped::{SkippedEvents, detached};
+use super::{AppendResult, Refusal, State, Stored, seen};
+use crate::key_index::CONDITION_FAILED_MESSAGE;
+
+/// A committed entry holds bytes that are no batch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("append {index} of the entry, for {partition}, is damaged: {error}")]
+pub struct ApplyError {
+    /// Which append of the entry.
+    pub index: usize,
+    /// Its partition.
+    pub partition: PartitionId,
+    /// What is wrong.
+    pub error: BatchError,
+}
+
+/// An append whose batch is sound.
+pub(super) struct Checked {
+    partition: PartitionId,
+    /// The events to store; `None` if all are skipped.
+    batch: Option<Batch>,
+    skipped: Option<Box<Skipped>>,
+    /// The leader's evaluation of a conditional publish.
+    verdict: Option<ConditionVerdict>,
+    /// Published with ACCEPTED.
+    accepted: bool,
+    /// Published with HANDLED: whose work is waited for; empty: that of all.
+    awaited: Option<Vec<GroupId>>,
+    /// Whether the ID is deduplicated even if the batch is delayed. Never set below feature level 3.
+    dedup_delayed: bool,
+    /// Always `Strict` below feature level 3.
+    sequencing: Sequencing,
+}
+
+impl Checked {
+    /// Returns the producer, if there is one, and the number of sequence numbers that the append uses.
+    fn span(&self) -> Option<(Producer, u32)> {
+        if let Some(skipped) = &self.skipped {
+            return Some((skipped.producer(), skipped.span));
+        }
+        let header = self.batch.as_ref()?.header();
+        Some((header.producer?, header.count))
+    }
+}
+
+pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<Checked>, ApplyError> {
+    let read = |(index, append): (usize, Append)| {
+        let partition = PartitionId { topic: TopicId(append.topic), index: append.partition };
+        let sequencing = append.sequencing();
+        let skipped = append.skipped.as_ref().map(detached);
+        let batch = (skipped.is_none() || !append.packed.is_empty()).then(|| read(append.packed)).transpose();
+        let batch = batch.map_err(|error| ApplyError { index, partition, error })?;
+        if skipped.as_ref().is_some_and(|skipped| !skipped.describes(batch.as_ref().map(Batch::header))) {
+            return Err(ApplyError { index, partition, error: BatchError::Range("skipped") });
+        }
+        let awaited = append.awaited.map(|awaited| awaited.groups.into_iter().map(GroupId).collect());
+        Ok(Checked {
+            partition,
+            batch,
+            skipped,
+            verdict: append.verdict,
+            accepted: append.accepted,
+            awaited,
+            dedup_delayed: append.dedup_delayed,
+            sequencing,
+        })
+    };
+    appends.into_iter().enumerate().map(read).collect()
+}
+
+pub(super) fn read(packed: Bytes) -> Result<Batch, BatchError> {
+    let batch = Batch::parse(packed)?;
+    batch.check_body()?;
+    Ok(batch)
+}
+
+impl State {
+    /// Whether a batch could be stored as things are, but for its sequence.
+    ///
+    /// # Errors
+    /// `UNKNOWN_PARTITION` or `TOO_LARGE`.
+    pub(super) fn admit(&self, id: PartitionId, batch: &Batch) -> Result<(), Refusal> {
+        let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
+        let bytes = batch.record_bytes_max();
+        let max = partition.event_bytes_max();
+        if !batch.fits(max) {
+            let message = format!("an event of {bytes} bytes, the topic allows {max}");
+            return Err(Refusal::over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
+        }
+        if partition.end().0.checked_add(u64::from(batch.count())).is_none_or(|end| end == u64::MAX) {
+            return Err(Refusal::new(ErrorCode::FailedPrecondition, format!("partition {id} has no offsets left")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn append(&mut self, at: LogPosition, append: &Checked) -> AppendResult {
+        self.try_append(at, append).unwrap_or_else(AppendResult::Refused)
+    }
+
+    fn try_append(&mut self, at: LogPosition, append: &Checked) -> Result<AppendResult, Refusal> {
+        let id = append.partition;
+        let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
+        let end = partition.end();
+        let epoch = Epoch(at.term);
+        if let Some((producer, span)) = append.span()
+            && let Some(original) = partition.producers.find(producer, span, append.accepted, append.sequencing)?
+        {
+            return Ok(AppendResult::Duplicate {
+                partition: id,
+                base_offset: original.base_offset,
+                count: original.skipped.as_ref().map_or(original.count, |skipped| skipped.stored_count()),
+                epoch: original.epoch,
+                ticket: original.ticket,
+                skipped: original.skipped.clone(),
+            });
+        }
+        let Some(batch) = &append.batch else {
+            let skipped = append.skipped.clone().expect("an append without a batch skips its events");
+            return Ok(self.skip_all(id, epoch, skipped));
+        };
+        let producer = batch.header().producer;
+        self.admit(id, batch)?;
+        // A batch that names a log time waits until then.
+        let due = Millis(batch.header().log_time_ms);
+        let log_time = self.log_time;
+        let is_delayed = due > log_time;
+        let window_ms = partition.dedup_window_ms;
+        // A shard's producer brings parked events: each is the copy of another, and has its id.
+        let deduplicates = window_ms > 0 && !producer.is_some_and(is_shard) && (!is_delayed || append.dedup_delayed);
+        let key = deduplicates.then(|| seen::key_of(batch)).flatten();
+        if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
+            self.use_sequences(append, first.offset, first.epoch, first.ticket);
+            return Ok(AppendResult::Duplicate {
+                partition: id,
+                base_offset: first.offset,
+                count: 1,
+                epoch: first.epoch,
+                ticket: first.ticket,
+                skipped: append.skipped.clone(),
+            });
+        }
+        if let Some(verdict) = append.verdict {
+            if verdict.log_index != at.index {
+                let message = "the shard changed while the condition was evaluated";
+                return Err(Refusal::new(ErrorCode::NotReady, message.into()));
+            }
+            if !verdict.holds {
+                let failed = || Refusal::new(ErrorCode::ConditionFailed, CONDITION_FAILED_MESSAGE.into());
+                let (producer, span) = append.span().ok_or_else(failed)?;
+                let skipped = Skipped { condition_failed: true, ..Skipped::new(producer, span, 0..span) };
+                return Ok(self.skip_all(id, epoch, Box::new(skipped)));
+            }
+        }
+        if is_delayed {
+            return self.delay(at, append, batch, due, key);
+        }
+        let awaited = append.awaited.as_ref().map(|groups| self.awaited_groups(id, groups)).transpose()?;
+        if let Some(groups) = &awaited {
+            self.awaited.make_room(log_time, batch.count(), groups.len())?;
+        }
+        self.use_sequences(append, end, epoch, None);
+        let stored = self.store(at, id, batch).expect("there is room for it, as was just seen");
+        if let Some(key) = key {
+            self.seen.note(id, key, stored.base_offset, stored.epoch, log_time);
+        }
+        if let Some(groups) = awaited {
+            self.awaited.add(id, stored.base_offset.0, stored.count, &groups, log_time);
+        }
+        Ok(AppendResult::Stored(stored))
+    }
+
+    /// Advances a producer's session past a batch that stores nothing.
+    fn skip_all(&mut self, id: PartitionId, epoch: Epoch, skipped: Box<Skipped>) -> AppendResult {
+        let log_time = self.log_time;
+        let partition = self.partition_mut(id);
+        let kept = KeptBatch {
+            first_sequence: skipped.first_sequence,
+            count: skipped.span,
+            base_offset: partition.end(),
+            epoch,
+            ticket: None,
+            skipped: Some(skipped.clone()),
+        };
+        partition.producers.stored(skipped.producer(), kept, log_time);
+        AppendResult::Skipped { partition: id, epoch, skipped }
+    }
+
+    /// Advances the session of an append's producer, if it has one, and records the outcome for resends.
+    fn use_sequences(&mut self, append: &Checked, base_offset: Offset, epoch: Epoch, ticket: Option<u64>) {
+        let Some((producer, count)) = append.span() else { return };
+        let skipped = append.skipped.clone();
+        let kept = KeptBatch { first_sequence: producer.first_sequence, count, base_offset, epoch, ticket, skipped };
+        let log_time = self.log_time;
+        self.partition_mut(append.partition).producers.stored(producer, kept, log_time);
+    }
+
+    /// Gives a batch the next offsets of a partition. `None` if that is not here, or has none left.
+    pub(super) fn store(&mut self, at: LogPosition, id: PartitionId, batch: &Batch) -> Option<Stored> {
+        let log_time = self.log_time;
+        let count = batch.count();
+        let partition = self.partitions.get_mut(&id)?;
+        let base_offset = partition.end();
+        base_offset.0.checked_add(u64::from(count)).filter(|end| *end < u64::MAX)?;
+        let bytes = u64::from(batch.header().len);
+        let retention = *partition.retention();
+        let begins_segment = partition.filling.add(&retention, log_time, bytes);
+        let was_limited = partition.is_limited();
+        partition.extend(count);
+        assert_eq!(partition.end().0, base_offset.0 + u64::from(count), "offsets are dense");
+        if partition.is_limited() && !was_limited {
+            self.note_limited(id);
+        }
+        Some(Stored { begins_segment, ..stored(at, id, base_offset, log_time, batch) })
+    }
+
+    /// Holds a batch until it is due. For its producer, and for the ID that `key` stands for, it counts as stored.
+    fn delay(
+        &mut self,
+        at: LogPosition,
+        append: &Checked,
+        batch: &Batch,
+        due: Millis,
+        key: Option<u128>,
+    ) -> Result<AppendResult, Refusal> {
+        let id = append.partition;
+        self.delayed.check(batch.count())?;
+        let (ticket, bucket) = self.delayed.add(id, batch, due);
+        let log_time = self.log_time;
+        let offset = self.partition_mut(id).end();
+        self.use_sequences(append, offset, Epoch(at.term), Some(ticket));
+        if let Some(key) = key {
+            self.seen.remember(
+                id,
+                key,
+                seen::Seen { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time },
+            );
+        }
+        let stored = stored(at, bucket, Offset(ticket), log_time, batch);
+        Ok(AppendResult::Delayed { partition: id, ticket, stored })
+    }
+
+    /// The groups that are waited for: those that are named, or all that there are.
+    fn awaited_groups(&self, id: PartitionId, named: &[GroupId]) -> Result<Vec<GroupId>, Refusal> {
+        let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
+        if let Some(gone) = named.iter().find(|group| partition.group(**group).is_none()) {
+            let message = format!("group {gone}, which is to be waited for, is not on this partition (yet)");
+            return Err(Refusal::new(ErrorCode::NotReady, message));
+        }
+        let all = || partition.groups().map(|(group, _)| group).collect();
+        Ok(if named.is_empty() { all() } else { named.to_vec() })
+    }
+
+    pub(super) fn partition_mut(&mut self, id: PartitionId) -> &mut super::Partition {
+        self.partitions.get_mut(&id).expect("looked up before")
+    }
+}
+
+pub(super) fn stored(at: LogPosition, id: PartitionId, base_offset: Offset, log_time: Millis, batch: &Batch) -> Stored {
+    let header = batch.stamp(stamp(id, at, base_offset, log_time));
+    let count = batch.count();
+    let epoch = Epoch(at.term);
+    let body = batch.body();
+    Stored { partition: id, base_offset, count, epoch, begins_segment: false, header, body }
+}
+
+fn stamp(id: PartitionId, at: LogPosition, base_offset: Offset, log_time: Millis) -> Stamp {
+    Stamp {
+        topic: id.topic.0,
+        partition: id.index,
+        base_offset: base_offset.0,
+        term: at.term,
+        raft_index: at.index,
+        log_time_ms: log_time.0,
+    }
+}

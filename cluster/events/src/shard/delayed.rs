@@ -1,0 +1,308 @@
+//! Events that wait for their time, and the tickets by which they are known.
+//!
+//! Such an event is stored like any other, but in a bucket: a partition that nobody subscribes to, in the shard's own segments. Its
+//! offset there is its ticket. Here is only when it is due. When that time has come the owner reads it and commits it once more,
+//! to its own partition; the same entry ends the ticket. A bucket is dropped when nothing in it waits any more.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use weft_batch::Batch;
+use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
+use weft_proto::internal::v1::{DelayedBucket, DelayedState, EndedTicket, Fire};
+use weft_proto::v1::ErrorCode;
+
+use super::Refusal;
+
+/// Delayed events of a shard that may wait at a time.
+pub const DELAYED_EVENTS_MAX: usize = 1_000_000;
+/// Tickets that are remembered once they have ended, the newest, per shard.
+const TICKETS_ENDED_KEPT: usize = 10_000;
+/// How far ahead an event may be delayed: 400 days, in milliseconds.
+pub const DELAY_MS_MAX: i64 = 400 * 24 * 3_600_000;
+
+/// The topic of all buckets. The registry never gives this id out.
+const BUCKETS: TopicId = TopicId(u32::MAX);
+/// The next batch goes to a new bucket once one holds so many bytes: soon all of its events have been delivered.
+const BUCKET_BYTES: u64 = 4 << 20;
+
+/// The delayed events of a shard.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Delayed {
+    next_ticket: u64,
+    waiting: BTreeMap<u64, Waiting>,
+    /// The same, by their time.
+    by_due: BTreeSet<(Millis, u64)>,
+    /// How many of each partition.
+    counts: BTreeMap<PartitionId, u64>,
+    /// By their first ticket.
+    buckets: BTreeMap<u64, Bucket>,
+    next_bucket: u32,
+    ended: VecDeque<(u64, PartitionId, Ended)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Waiting {
+    partition: PartitionId,
+    due: Millis,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Bucket {
+    index: u32,
+    waiting: u64,
+    bytes: u64,
+}
+
+/// How a ticket has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// The event has this offset.
+    Delivered(Offset),
+    /// It never gets one.
+    Cancelled,
+}
+
+/// What is known of a ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ticket {
+    /// The event waits until then.
+    Waiting(Millis),
+    /// It does not any more.
+    Ended(Ended),
+}
+
+/// An event that waits, and where it is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Due {
+    /// When it is to be delivered.
+    pub at: Millis,
+    /// Its ticket, which is its offset in the bucket.
+    pub ticket: u64,
+    /// Where it is to go.
+    pub partition: PartitionId,
+    /// Where it is.
+    pub bucket: PartitionId,
+}
+
+/// Whether a partition is a bucket: nobody publishes or subscribes to it.
+pub fn is_bucket(partition: PartitionId) -> bool {
+    partition.topic == BUCKETS
+}
+
+impl Delayed {
+    /// Events that wait.
+    pub fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether none does.
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Events that wait, those first that are due first. Two of one time are in the order in which they were published.
+    pub fn by_due(&self) -> impl Iterator<Item = Due> {
+        self.by_due.iter().map(|&(at, ticket)| self.due(at, ticket))
+    }
+
+    /// Returns a partition's waiting events whose tickets are in `tickets`, in ticket order.
+    pub fn waiting_in(&self, partition: PartitionId, tickets: Range<u64>) -> impl Iterator<Item = Due> {
+        let waiting = self.waiting.range(tickets).filter(move |(_, waiting)| waiting.partition == partition);
+        waiting.map(|(ticket, waiting)| self.due(waiting.due, *ticket))
+    }
+
+    fn due(&self, at: Millis, ticket: u64) -> Due {
+        let partition = self.waiting[&ticket].partition;
+        let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("what waits is in a bucket");
+        Due { at, ticket, partition, bucket: PartitionId { topic: BUCKETS, index: bucket.index } }
+    }
+
+    /// What has become of a ticket of a partition; `None` if there was none, or it ended long ago.
+    pub fn ticket(&self, partition: PartitionId, ticket: u64) -> Option<Ticket> {
+        if let Some(waiting) = self.waiting.get(&ticket).filter(|waiting| waiting.partition == partition) {
+            return Some(Ticket::Waiting(waiting.due));
+        }
+        let found = self.ended.iter().rev().find(|(ended, of, _)| (*ended, *of) == (ticket, partition));
+        found.map(|(_, _, ended)| Ticket::Ended(*ended))
+    }
+
+    /// How many events of a partition wait.
+    pub fn count_of(&self, partition: PartitionId) -> u64 {
+        self.counts.get(&partition).copied().unwrap_or(0)
+    }
+
+    /// Whether `count` more events may wait.
+    ///
+    /// # Errors
+    /// `OVERLOADED`.
+    pub(super) fn check(&self, count: u32) -> Result<(), Refusal> {
+        if self.waiting.len() + count as usize <= DELAYED_EVENTS_MAX {
+            return Ok(());
+        }
+        let message = format!("this shard has reached its limit of {DELAYED_EVENTS_MAX} delayed events");
+        Err(Refusal::over(ErrorCode::Overloaded, "delayed_events_max", DELAYED_EVENTS_MAX as u64, message))
+    }
+
+    /// Lets a batch wait. Returns its first ticket, and the bucket that it is to be stored in, at that offset.
+    pub(super) fn add(&mut self, partition: PartitionId, batch: &Batch, due: Millis) -> (u64, PartitionId) {
+        let first = self.next_ticket;
+        let count = u64::from(batch.count());
+        if self.buckets.last_key_value().is_none_or(|(_, bucket)| bucket.bytes >= BUCKET_BYTES) {
+            self.buckets.insert(first, Bucket { index: self.next_bucket, waiting: 0, bytes: 0 });
+            self.next_bucket = self.next_bucket.wrapping_add(1);
+        }
+        let mut bucket = self.buckets.last_entry().expect("there is one now");
+        let bucket = bucket.get_mut();
+        bucket.waiting += count;
+        bucket.bytes += batch.bytes().len() as u64;
+        self.next_ticket += count;
+        *self.counts.entry(partition).or_default() += count;
+        for ticket in first..self.next_ticket {
+            self.waiting.insert(ticket, Waiting { partition, due });
+            self.by_due.insert((due, ticket));
+        }
+        (first, PartitionId { topic: BUCKETS, index: bucket.index })
+    }
+
+    /// Whether all tickets of a command wait for its partition, each named once.
+    pub(super) fn may_fire(&self, fire: &Fire, partition: PartitionId) -> bool {
+        let waits = |ticket: &u64| self.waiting.get(ticket).is_some_and(|waiting| waiting.partition == partition);
+        let once: BTreeSet<&u64> = fire.tickets.iter().collect();
+        once.len() == fire.tickets.len() && fire.tickets.iter().all(waits)
+    }
+
+    /// Ends a ticket; one that does not wait stays what it is.
+    pub(super) fn end(&mut self, ticket: u64, ended: Ended) {
+        let Some(partition) = self.take(ticket) else { return };
+        self.ended.push_back((ticket, partition, ended));
+        if self.ended.len() > TICKETS_ENDED_KEPT {
+            self.ended.pop_front();
+        }
+    }
+
+    /// Forgets what waits for a topic that is gone.
+    pub(super) fn drop_topic(&mut self, topic: TopicId) {
+        let gone = self.waiting.iter().filter(|(_, waiting)| waiting.partition.topic == topic);
+        for ticket in gone.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
+            self.take(ticket);
+        }
+        self.ended.retain(|(_, partition, _)| partition.topic != topic);
+    }
+
+    /// Removes and returns the buckets without pending events, whose segments can be deleted. The newest stays until it is full.
+    pub(super) fn take_empty(&mut self) -> Vec<PartitionId> {
+        if self.buckets.is_empty() {
+            return Vec::new();
+        }
+        let empty = self.buckets.iter().filter(|(_, bucket)| bucket.waiting == 0);
+        let newest = self.buckets.last_key_value().map(|(first, _)| *first);
+        let done = empty.filter(|(first, bucket)| Some(**first) != newest || bucket.bytes >= BUCKET_BYTES);
+        let done: Vec<u64> = done.map(|(first, _)| *first).collect();
+        let take =
+            |first| self.buckets.remove(&first).map(|bucket| PartitionId { topic: BUCKETS, index: bucket.index });
+        done.into_iter().filter_map(take).collect()
+    }
+
+    fn take(&mut self, ticket: u64) -> Option<PartitionId> {
+        let waiting = self.waiting.remove(&ticket)?;
+        self.by_due.remove(&(waiting.due, ticket));
+        let (_, bucket) = self.buckets.range_mut(..=ticket).next_back().expect("what waits is in a bucket");
+        bucket.waiting -= 1;
+        let count = self.counts.get_mut(&waiting.partition).expect("what waits is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.counts.remove(&waiting.partition);
+        }
+        assert_eq!(self.waiting.len(), self.by_due.len(), "each event has one time");
+        Some(waiting.partition)
+    }
+
+    /// `None` for a shard that has never had any.
+    pub(super) fn to_proto(&self) -> Option<DelayedState> {
+        let bucket = |(first, bucket): (&u64, &Bucket)| DelayedBucket {
+            index: bucket.index,
+            first_ticket: *first,
+            waiting: bucket.waiting,
+            bytes: bucket.bytes,
+        };
+        let ended = |(ticket, partition, ended): &(u64, PartitionId, Ended)| EndedTicket {
+            ticket: *ticket,
+            topic: partition.topic.0,
+            partition: partition.index,
+            offset: match ended {
+                Ended::Delivered(offset) => Some(offset.0),
+                Ended::Cancelled => None,
+            },
+        };
+        if self.next_ticket == 0 {
+            return None;
+        }
+        let count = self.waiting.len();
+        let mut state = DelayedState {
+            next_ticket: self.next_ticket,
+            tickets: Vec::with_capacity(count),
+            due_ms: Vec::with_capacity(count),
+            topics: Vec::with_capacity(count),
+            partitions: Vec::with_capacity(count),
+            buckets: self.buckets.iter().map(bucket).collect(),
+            next_bucket: self.next_bucket,
+            ended: self.ended.iter().map(ended).collect(),
+        };
+        // One pass: the shard waits meanwhile.
+        for (ticket, waiting) in &self.waiting {
+            state.tickets.push(*ticket);
+            state.due_ms.push(waiting.due.0);
+            state.topics.push(waiting.partition.topic.0);
+            state.partitions.push(waiting.partition.index);
+        }
+        Some(state)
+    }
+
+    pub(super) fn from_proto(state: DelayedState) -> Result<Delayed, &'static str> {
+        let count = state.tickets.len();
+        if state.next_ticket == u64::MAX {
+            return Err("ticket numbers");
+        }
+        if [state.due_ms.len(), state.topics.len(), state.partitions.len()] != [count; 3] {
+            return Err("columns of different lengths");
+        }
+        let in_order = state.tickets.is_sorted_by(|one, next| one < next);
+        if !in_order || state.tickets.last().is_some_and(|last| *last >= state.next_ticket) {
+            return Err("a ticket that is there twice, or was never given");
+        }
+        let places = state.topics.into_iter().zip(state.partitions);
+        let waiting = state.due_ms.into_iter().zip(places).map(|(due, (topic, index))| {
+            let partition = PartitionId { topic: TopicId(topic), index };
+            Waiting { partition, due: Millis(due) }
+        });
+        // Maps that are made of a whole list at once cost a fraction of as many inserts.
+        let waiting: BTreeMap<u64, Waiting> = state.tickets.into_iter().zip(waiting).collect();
+        let by_due = waiting.iter().map(|(ticket, waiting)| (waiting.due, *ticket)).collect();
+        let mut new =
+            Delayed { next_ticket: state.next_ticket, next_bucket: state.next_bucket, by_due, ..Delayed::default() };
+        for bucket in state.buckets {
+            new.buckets.insert(bucket.first_ticket, Bucket { index: bucket.index, waiting: 0, bytes: bucket.bytes });
+        }
+        if waiting.first_key_value().is_some_and(|(first, _)| new.buckets.range(..=first).next().is_none()) {
+            return Err("an event without a bucket");
+        }
+        let firsts: Vec<u64> = new.buckets.keys().copied().collect();
+        for (place, first) in firsts.iter().enumerate() {
+            let next = firsts.get(place + 1).copied().unwrap_or(u64::MAX);
+            let held = waiting.range(*first..next).count() as u64;
+            new.buckets.get_mut(first).expect("its key was just listed").waiting = held;
+        }
+        for waiting in waiting.values() {
+            *new.counts.entry(waiting.partition).or_default() += 1;
+        }
+        new.waiting = waiting;
+        let ended = |ended: EndedTicket| {
+            let partition = PartitionId { topic: TopicId(ended.topic), index: ended.partition };
+            let how = ended.offset.map_or(Ended::Cancelled, |offset| Ended::Delivered(Offset(offset)));
+            (ended.ticket, partition, how)
+        };
+        new.ended = state.ended.into_iter().map(ended).collect();
+        Ok(new)
+    }
+}

@@ -1,0 +1,205 @@
+//! The sessions of producers, so that each batch is stored once.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use weft_batch::Producer;
+use weft_cluster_base::ids::{Epoch, Millis, Offset, ProducerId};
+use weft_proto::internal::v1::{Sequencing, Skipped};
+use weft_proto::v1::ErrorCode;
+
+use super::Refusal;
+
+/// Batches of a producer, per partition, that are answered with their first receipt when they come again. A client
+/// keeps at most as many unanswered.
+pub const PRODUCER_BATCHES_KEPT: usize = 16;
+
+/// Producers remembered per partition; the one whose newest batch is the oldest goes first.
+///
+/// Nothing is forgotten by time: a clock that jumps would take the sessions of producers that are just sending
+/// again, and their batches would be stored twice.
+pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
+
+/// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the partition may have evicted the producer's session.
+pub const EVICTED_PRODUCER_LIMIT: &str = "producers_per_partition_max";
+
+/// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the producer has never written to the partition.
+pub const NEW_PRODUCER_LIMIT: &str = "first_sequence_max";
+
+/// The feature level at which replicas understand sequences that wrap.
+pub const WRAPPING_SEQUENCES_LEVEL: u32 = 3;
+
+/// The number at which wrapping sequences return to 0.
+const SEQUENCE_MODULUS: u64 = 1 << 31;
+
+/// Returns the wrapping sequence number that follows a batch of `count` events.
+pub fn wrapping_sequence_after(first_sequence: u64, count: u32) -> u64 {
+    first_sequence.wrapping_add(count.into()) % SEQUENCE_MODULUS
+}
+
+/// Compares two wrapping sequence numbers. The 2^30 numbers before `other` are less, and the rest are greater.
+pub fn compare_wrapping_sequences(sequence: u64, other: u64) -> Ordering {
+    match sequence.wrapping_sub(other) % SEQUENCE_MODULUS {
+        0 => Ordering::Equal,
+        ahead if ahead < SEQUENCE_MODULUS / 2 => Ordering::Greater,
+        _ => Ordering::Less,
+    }
+}
+
+/// The sessions of the producers that write to a partition.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Producers {
+    sessions: BTreeMap<ProducerId, Session>,
+    /// The same, by the offset of the newest batch.
+    by_age: BTreeSet<(Offset, ProducerId)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Session {
+    pub(super) epoch: u32,
+    /// The newest batches, oldest first, at least one.
+    pub(super) batches: VecDeque<KeptBatch>,
+    /// Log time of the newest.
+    pub(super) last: Millis,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct KeptBatch {
+    pub(super) first_sequence: u64,
+    /// Number of sequence numbers that it used, including those of skipped events.
+    pub(super) count: u32,
+    /// Of a delayed batch, the partition's end when it came.
+    pub(super) base_offset: Offset,
+    pub(super) epoch: Epoch,
+    /// It was delayed: the ticket of its first event.
+    pub(super) ticket: Option<u64>,
+    pub(super) skipped: Option<Box<Skipped>>,
+}
+
+impl Session {
+    fn next_sequence(&self) -> u64 {
+        self.batches.back().map_or(0, |batch| batch.first_sequence + u64::from(batch.count))
+    }
+
+    fn newest(&self) -> Offset {
+        self.batches.back().map_or(Offset(0), |batch| batch.base_offset)
+    }
+}
+
+impl Producers {
+    /// Returns the original of a resent batch, or `None` if the batch is the next of its session.
+    ///
+    /// `gaps` also admits a batch after the next. A producer that publishes with ACCEPTED never learns of a lost batch, so
+    /// all its later batches would be lost too.
+    ///
+    /// # Errors
+    /// `PRODUCER_FENCED`; `SEQUENCE_GAP` if it is after the next; `FAILED_PRECONDITION` if its numbers are taken and
+    /// the receipt is forgotten or another batch's.
+    pub(super) fn find(
+        &self,
+        batch: Producer,
+        count: u32,
+        gaps: bool,
+        sequencing: Sequencing,
+    ) -> Result<Option<&KeptBatch>, Refusal> {
+        let id = ProducerId(batch.id);
+        let first = batch.first_sequence;
+        let session = self.sessions.get(&id);
+        if let Some(session) = session.filter(|session| session.epoch > batch.epoch) {
+            let message = format!("session {} of producer {id} has ended, {} writes now", batch.epoch, session.epoch);
+            return Err(Refusal::new(ErrorCode::ProducerFenced, message));
+        }
+        match sequencing {
+            Sequencing::Wrapping if session.is_none() && first != 0 => return Err(self.unknown_producer(id, first)),
+            Sequencing::WrappingOldest if session.is_none() => return Ok(None),
+            _ => {}
+        }
+
+        let session = session.filter(|session| session.epoch == batch.epoch);
+        let next = session.map_or(0, Session::next_sequence);
+        // A session that has stored nothing has no earlier numbers to wrap back to.
+        let (next, position) = if sequencing == Sequencing::Strict || session.is_none() {
+            (next, first.cmp(&next))
+        } else {
+            (next % SEQUENCE_MODULUS, compare_wrapping_sequences(first, next))
+        };
+        if position.is_eq() || gaps && position.is_gt() {
+            return Ok(None);
+        }
+        let kept = session.and_then(|session| session.batches.iter().find(|kept| kept.first_sequence == first));
+        if position.is_gt() {
+            let message = format!("sequence of producer {id}: {first} is not the next, {next}");
+            return Err(Refusal::new(ErrorCode::SequenceGap, message));
+        }
+        // What is below the next was stored before, whether its receipt is known or not. It is never a gap: that
+        // would say that it is not stored.
+        let Some(kept) = kept else {
+            let message = format!("sequence {first} of producer {id} was stored before; its receipt is forgotten");
+            return Err(Refusal::new(ErrorCode::FailedPrecondition, message));
+        };
+        if kept.count != count {
+            let before = kept.count;
+            let message = format!("sequence {first} of producer {id} was stored with {before} events, now {count}");
+            return Err(Refusal::new(ErrorCode::FailedPrecondition, message));
+        }
+        Ok(Some(kept))
+    }
+
+    #[cold]
+    fn unknown_producer(&self, id: ProducerId, first_sequence: u64) -> Refusal {
+        let message =
+            format!("the partition has no session of producer {id}, which continues at sequence {first_sequence}");
+        // Only eviction removes sessions, and it leaves the table full.
+        if self.sessions.len() < PRODUCERS_PER_PARTITION_MAX {
+            return Refusal::over(ErrorCode::SequenceGap, NEW_PRODUCER_LIMIT, 0, message);
+        }
+        Refusal::over(ErrorCode::SequenceGap, EVICTED_PRODUCER_LIMIT, PRODUCERS_PER_PARTITION_MAX as u64, message)
+    }
+
+    /// Records an applied batch, evicting another producer if necessary.
+    pub(super) fn stored(&mut self, batch: Producer, kept: KeptBatch, now: Millis) {
+        let id = ProducerId(batch.id);
+        if let Some(session) = self.sessions.get_mut(&id).filter(|session| session.epoch == batch.epoch) {
+            self.by_age.remove(&(session.newest(), id));
+            self.by_age.insert((kept.base_offset, id));
+            if session.batches.len() == PRODUCER_BATCHES_KEPT {
+                session.batches.pop_front();
+            }
+            session.batches.push_back(kept);
+            session.last = now;
+        } else {
+            self.take(id);
+            self.make_room();
+            self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
+        }
+        assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
+    }
+
+    pub(super) fn knows(&self, id: ProducerId) -> bool {
+        self.sessions.contains_key(&id)
+    }
+
+    pub(super) fn put(&mut self, id: ProducerId, session: Session) {
+        self.by_age.insert((session.newest(), id));
+        self.sessions.insert(id, session);
+    }
+
+    pub(super) fn sessions(&self) -> impl Iterator<Item = (ProducerId, &Session)> {
+        self.sessions.iter().map(|(id, session)| (*id, session))
+    }
+
+    fn take(&mut self, id: ProducerId) -> Option<Session> {
+        let session = self.sessions.remove(&id)?;
+        self.by_age.remove(&(session.newest(), id));
+        Some(session)
+    }
+
+    /// For one more.
+    fn make_room(&mut self) {
+        while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
+            && let Some((_, id)) = self.by_age.first().copied()
+        {
+            self.take(id);
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! The state as it is written and read back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, ProducerId, TopicId};
+use weft_cluster_base::retention::Filling;
+use weft_cluster_registry::registry::{effective_ack_deadline_ms, stored_group_settings};
+use weft_proto::internal::v1::{
+    CursorState, LogId, PartitionState, ProducerBatch, ProducerState, Range, RestoreState, ShardState, WaitingEvent,
+};
+
+use super::partition::{Compaction, Failed, Group, boxed};
+use super::producers::{KeptBatch, Producers, Session};
+use super::seen::SeenIds;
+use super::skipped::detached;
+use super::{Awaited, Cursor, Delayed, Outbox, Partition, Redrives, Schedules, State};
+use crate::kafka_group::GroupStore;
+
+/// A stored state breaks a rule that every written state keeps.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("shard state is not valid: {0}")]
+pub struct StateError(String);
+
+impl State {
+    /// The whole state, for a checkpoint or snapshot. The same state gives the same message.
+    pub fn to_proto(&self) -> ShardState {
+        let partitions = self.partitions.iter();
+        let partitions = partitions.map(|(id, partition)| partition_to_proto(*id, partition, self.restored.get(id)));
+        ShardState {
+            applied: self.applied.map(|at| LogId { term: at.term, index: at.index }),
+            membership: self.membership.clone(),
+            log_time_ms: self.log_time.0,
+            partitions: partitions.collect(),
+            dropped_topics: self.dropped_topics.iter().map(|topic| topic.0).collect(),
+            outbox: Some(self.outbox.to_proto()),
+            redrives: self.redrives.to_proto(),
+            delayed: self.delayed.to_proto(),
+            schedules: self.schedules.to_proto(),
+            awaited: self.awaited.to_proto(),
+            seen_ids: self.seen.to_proto(),
+            kafka_groups: self.kafka_groups.to_proto(),
+        }
+    }
+
+    /// The state that `to_proto` wrote.
+    ///
+    /// # Errors
+    /// A rule is broken; the message says which and where.
+    pub fn from_proto(state: ShardState) -> Result<State, StateError> {
+        let mut partitions = BTreeMap::new();
+        let mut limited = BTreeSet::new();
+        let mut restored = BTreeMap::new();
+        for partition in state.partitions {
+            let id = PartitionId { topic: TopicId(partition.topic), index: partition.partition };
+            restored.extend(partition.restore.map(|restore| (id, restore)));
+            let partition = partition_from_proto(partition).map_err(|what| StateError(format!("{what} of {id}")))?;
+            limited.extend(partition.is_limited().then_some(id));
+            if partitions.insert(id, Box::new(partition)).is_some() {
+                return Err(StateError(format!("partition {id} is there twice")));
+            }
+        }
+        let delayed = state.delayed.map(Delayed::from_proto).transpose();
+        Ok(State {
+            applied: state.applied.map(|at| LogPosition { term: at.term, index: at.index }),
+            membership: state.membership,
+            log_time: Millis(state.log_time_ms),
+            partitions,
+            limited,
+            restored,
+            dropped_topics: state.dropped_topics.into_iter().map(TopicId).collect(),
+            outbox: state.outbox.map(Outbox::from_proto).unwrap_or_default(),
+            redrives: state.redrives.map(Redrives::from_proto).unwrap_or_default(),
+            delayed: delayed
+                .map_err(|what| StateError(format!("{what} among the delayed events")))?
+                .unwrap_or_default(),
+            schedules: state.schedules.map(Schedules::from_proto).unwrap_or_default(),
+            awaited: Awaited::from_proto(state.awaited),
+            seen: SeenIds::from_proto(state.seen_ids),
+            kafka_groups: GroupStore::from_proto(state.kafka_groups),
+        })
+    }
+}
+
+fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&RestoreState>) -> PartitionState {
+    let producers = partition.producers.sessions().map(|(id, session)| ProducerState {
+        id: id.0,
+        epoch: session.epoch,
+        batches: session.batches.iter().map(batch_to_proto).collect(),
+        last_ms: session.last.0,
+    });
+    let cursors = partition.groups.iter().map(|(id, group)| CursorState {
+        group: id.0,
+        acked_below: group.cursor.acked_below(),
+        acked: group.cursor.ranges().map(|(first, last)| Range { first, last }).collect(),
+        ack_deadline_ms: effective_ack_deadline_ms(&group.settings),
+        settings: Some(group.settings.clone()),
+        failed: group.failed.iter().map(failed_to_proto).collect(),
+        expired: group.expired,
+        missed: group.missed,
+    });
+    PartitionState {
+        topic: id.topic.0,
+        partition: id.index,
+        start_offset: partition.start.0,
+        end_offset: partition.end.0,
+        event_bytes_max: partition.event_bytes_max,
+        dedup_window_ms: partition.dedup_window_ms,
+        retention: partition.retention.as_deref().copied(),
+        segment_since_ms: partition.filling.since.0,
+        segment_bytes: partition.filling.bytes,
+        compacted_below: partition.compaction.below.0,
+        tombstones_below: partition.compaction.tombstones_below.0,
+        cleared_below: partition.compaction.cleared_below.0,
+        cleared_since_ms: partition.compaction.cleared_since.0,
+        rewritten_below: partition.compaction.rewritten.0,
+        producers: producers.collect(),
+        cursors: cursors.collect(),
+        restore: restore.copied(),
+    }
+}
+
+fn failed_to_proto((offset, failed): (&u64, &Failed)) -> WaitingEvent {
+    WaitingEvent { offset: *offset, failures: failed.failures, due_ms: failed.due.0 }
+}
+
+fn batch_to_proto(batch: &KeptBatch) -> ProducerBatch {
+    ProducerBatch {
+        first_sequence: batch.first_sequence,
+        count: batch.count,
+        base_offset: batch.base_offset.0,
+        term: batch.epoch.0,
+        ticket: batch.ticket,
+        skipped: batch.skipped.as_deref().cloned(),
+    }
+}
+
+fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str> {
+    if state.start_offset > state.end_offset || state.end_offset == u64::MAX {
+        return Err("offsets");
+    }
+    let mut producers = Producers::default();
+    for producer in state.producers {
+        let (id, session) = session_from_proto(producer)?;
+        if producers.knows(id) {
+            return Err("a producer that is there twice");
+        }
+        producers.put(id, session);
+    }
+    let mut groups = BTreeMap::new();
+    for cursor in state.cursors {
+        let id = GroupId(cursor.group);
+        groups.insert(id, group_from_proto(cursor, state.end_offset)?);
+    }
+    Ok(Partition {
+        start: Offset(state.start_offset),
+        end: Offset(state.end_offset),
+        event_bytes_max: state.event_bytes_max,
+        dedup_window_ms: state.dedup_window_ms,
+        retention: boxed(state.retention),
+        filling: Filling { since: Millis(state.segment_since_ms), bytes: state.segment_bytes },
+        compaction: Compaction {
+            below: Offset(state.compacted_below),
+            tombstones_below: Offset(state.tombstones_below),
+            cleared_below: Offset(state.cleared_below),
+            cleared_since: Millis(state.cleared_since_ms),
+            rewritten: Offset(state.rewritten_below),
+        },
+        producers,
+        groups,
+    })
+}
+
+fn session_from_proto(state: ProducerState) -> Result<(ProducerId, Session), &'static str> {
+    let batches = state.batches.into_iter().map(|batch| {
+        batch.first_sequence.checked_add(u64::from(batch.count)).ok_or("a producer's sequence")?;
+        Ok(KeptBatch {
+            first_sequence: batch.first_sequence,
+            count: batch.count,
+            base_offset: Offset(batch.base_offset),
+            epoch: Epoch(batch.term),
+            ticket: batch.ticket,
+            skipped: batch.skipped.as_ref().map(detached),
+        })
+    });
+    let batches = batches.collect::<Result<_, &'static str>>()?;
+    Ok((ProducerId(state.id), Session { epoch: state.epoch, batches, last: Millis(state.last_ms) }))
+}
+
+fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str> {
+    let mut cursor = Cursor::at(state.acked_below);
+    for range in &state.acked {
+        if range.first > range.last || range.last >= end {
+            return Err("a cursor's range");
+        }
+        cursor.ack(range.first, range.last);
+    }
+    if state.acked_below > end {
+        return Err("a cursor's place");
+    }
+    let failed =
+        |failed: WaitingEvent| (failed.offset, Failed { failures: failed.failures, due: Millis(failed.due_ms) });
+    let failed = state.failed.into_iter().map(failed).collect();
+    Ok(Group {
+        cursor,
+        settings: stored_group_settings(state.settings, state.ack_deadline_ms),
+        failed,
+        expired: state.expired,
+        missed: state.missed,
+    })
+}

@@ -1,0 +1,72 @@
+//! Runs what is due: delayed events and the ticks of schedules get their offsets.
+
+use bytes::Bytes;
+use weft_batch::Batch;
+use weft_cluster_base::ids::{LogPosition, Offset, PartitionId, ScheduleId, TopicId};
+use weft_proto::internal::v1::{Fire, Tick, TimedCommands};
+
+use super::append::read;
+use super::delayed::Ended;
+use super::{ApplyError, Outcome, State};
+
+/// Commands whose batches are sound.
+pub(super) struct Checked {
+    commands: TimedCommands,
+    fires: Vec<Batch>,
+    ticks: Vec<Batch>,
+}
+
+pub(super) fn check(commands: TimedCommands) -> Result<Checked, ApplyError> {
+    let check = |(index, (topic, partition, packed)): (usize, (u32, u32, &Bytes))| {
+        let partition = PartitionId { topic: TopicId(topic), index: partition };
+        read(packed.clone()).map_err(|error| ApplyError { index, partition, error })
+    };
+    let fires = commands.fires.iter().map(|fire| (fire.topic, fire.partition, &fire.packed)).enumerate();
+    let fires = fires.map(check).collect::<Result<_, _>>()?;
+    let ticks = commands.ticks.iter().map(|tick| (0, 0, &tick.packed)).enumerate();
+    let ticks = ticks.map(check).collect::<Result<_, _>>()?;
+    Ok(Checked { commands, fires, ticks })
+}
+
+impl State {
+    pub(super) fn run_timed(&mut self, at: LogPosition, checked: Checked, out: &mut Outcome) {
+        let Checked { commands, fires, ticks } = checked;
+        for ticket in &commands.cancel_tickets {
+            self.delayed.end(*ticket, Ended::Cancelled);
+        }
+        for (fire, batch) in commands.fires.iter().zip(&fires) {
+            self.fire(at, fire, batch, out);
+        }
+        for put in &commands.put_schedules {
+            if !self.dropped_topics.contains(&TopicId(put.topic)) {
+                self.schedules.put(put);
+            }
+        }
+        for (tick, batch) in commands.ticks.iter().zip(&ticks) {
+            self.tick(at, tick, batch, out);
+        }
+        for id in &commands.drop_schedules {
+            self.schedules.forget(ScheduleId(*id));
+        }
+    }
+
+    /// Another owner may have been quicker, or somebody has cancelled one: then nothing happens, and the owner looks again.
+    fn fire(&mut self, at: LogPosition, fire: &Fire, batch: &Batch, out: &mut Outcome) {
+        let partition = PartitionId { topic: TopicId(fire.topic), index: fire.partition };
+        if fire.tickets.len() != batch.count() as usize || !self.delayed.may_fire(fire, partition) {
+            return;
+        }
+        let Some(stored) = self.store(at, partition, batch) else { return };
+        for (ticket, offset) in fire.tickets.iter().zip(stored.base_offset.0..) {
+            self.delayed.end(*ticket, Ended::Delivered(Offset(offset)));
+        }
+        out.timed.push(stored);
+    }
+
+    fn tick(&mut self, at: LogPosition, tick: &Tick, batch: &Batch, out: &mut Outcome) {
+        let Some(partition) = self.schedules.accepts(tick) else { return };
+        let Some(stored) = self.store(at, partition, batch) else { return };
+        self.schedules.advance(tick);
+        out.timed.push(stored);
+    }
+}

@@ -1,0 +1,47 @@
+//! Who is in a Raft group, and what a majority of it is, also while its voters are being changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use weft_cluster_base::ids::NodeId;
+
+/// Who is in a group, as the newest membership in a replica's log says, committed or not.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members {
+    /// The replicas that vote; two sets while they change.
+    pub voters: Vec<BTreeSet<u64>>,
+    /// All replicas and their nodes.
+    pub replicas: BTreeMap<u64, NodeId>,
+}
+
+/// Whether the replicas for which `counts` is true are a quorum. `voters`: the ids of those that vote. While they are being changed
+/// there are two sets, the old and the new, and a majority of each is needed (joint consensus: Ongaro's thesis, section 4.3). That is
+/// not a majority of both together. A group without voters has no quorum.
+pub fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
+    let has_majority = |set: &BTreeSet<u64>| set.iter().filter(|replica| counts(**replica)).count() * 2 > set.len();
+    !voters.is_empty() && voters.iter().all(has_majority)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_is_a_majority_of_each_set() {
+        let told: [(&[&[u64]], &[u64], bool); 8] = [
+            (&[], &[1], false),
+            (&[&[1]], &[1], true),
+            (&[&[1, 2]], &[1, 3], false),
+            (&[&[1, 2, 3]], &[1, 3], true),
+            // Two of four are enough, and three of five are not.
+            (&[&[1, 2, 3], &[1, 2, 4]], &[1, 2], true),
+            (&[&[1, 2, 3], &[1, 4, 5]], &[1, 4, 5], false),
+            (&[&[1, 2, 3], &[1, 4, 5]], &[1, 2, 3], false),
+            (&[&[1, 2, 3], &[1, 4, 5]], &[2, 3, 4, 5], true),
+        ];
+        for (voters, there, enough) in told {
+            let sets: Vec<BTreeSet<u64>> = voters.iter().map(|set| set.iter().copied().collect()).collect();
+            assert_eq!(is_quorum(&sets, |replica| there.contains(&replica)), enough, "{there:?} of {voters:?}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! What becomes of Raft groups that have lost their majority for good: decided from what the nodes that are left still have.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use weft_cluster_base::ids::{Generation, LogPosition, NodeId, RaftGroup};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::quorum::{Members, is_quorum};
+
+/// A replica that a node still has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survivor {
+    /// Its group.
+    pub group: RaftGroup,
+    /// Its id.
+    pub replica: u64,
+    /// Its node.
+    pub node: NodeId,
+    /// Its last entry.
+    pub last: LogPosition,
+    /// Its group as it knows it.
+    pub members: Members,
+}
+
+/// What becomes of a group of which something is left.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// These voters have a majority: it loses nothing.
+    GoesOn(BTreeMap<u64, NodeId>),
+    /// This replica goes on alone, with all that it has. What only others had confirmed is lost.
+    Alone(u64, NodeId),
+}
+
+impl Fate {
+    /// The replicas that the group has from now on, those that do not answer included.
+    pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
+        match self {
+            Fate::GoesOn(voters) => voters.clone(),
+            Fate::Alone(replica, node) => BTreeMap::from([(*replica, *node)]),
+        }
+    }
+
+    /// Whether a replica is still part of its group.
+    pub fn keeps(&self, replica: u64) -> bool {
+        self.replicas().contains_key(&replica)
+    }
+}
+
+/// Decides for each group of which a replica is left. The same survivors, in any order, give the same answer on every node.
+///
+/// The registry goes on alone in any case, because one log has to say what has happened.
+pub fn fates(survivors: &[Survivor]) -> BTreeMap<RaftGroup, Fate> {
+    let mut groups: BTreeMap<RaftGroup, Vec<&Survivor>> = BTreeMap::new();
+    survivors.iter().for_each(|survivor| groups.entry(survivor.group).or_default().push(survivor));
+    groups.into_iter().filter_map(|(group, left)| Some((group, fate(group, &left)?))).collect()
+}
+
+fn fate(group: RaftGroup, left: &[&Survivor]) -> Option<Fate> {
+    let newest = &left.iter().max_by_key(|survivor| (survivor.last, survivor.replica))?.members;
+    let is_left = |replica| left.iter().any(|survivor| survivor.replica == replica);
+    if group != RaftGroup::REGISTRY && is_quorum(&newest.voters, is_left) {
+        let node = |replica: &u64| Some((*replica, *newest.replicas.get(replica)?));
+        return Some(Fate::GoesOn(newest.voters.last()?.iter().filter_map(node).collect()));
+    }
+    // One that was being filled is better than none.
+    let votes = |replica: u64| newest.voters.iter().any(|set| set.contains(&replica));
+    let best = left.iter().max_by_key(|survivor| (votes(survivor.replica), survivor.last, survivor.replica))?;
+    Some(Fate::Alone(best.replica, best.node))
+}
+
+/// The id under which a cluster goes on: another one, so that nodes that were given up stay apart, and the same on all nodes that
+/// know the same. `starts`: the nodes that go on, and how often each has started.
+pub fn next_cluster(cluster: u64, starts: impl IntoIterator<Item = (NodeId, Generation)>) -> u64 {
+    let starts: BTreeMap<u64, u64> = starts.into_iter().map(|(node, generation)| (node.0, generation.0)).collect();
+    let words = starts.into_iter().flat_map(|(node, generation)| [node, generation]).chain([cluster]);
+    let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+    xxh3_64(&bytes).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survivor(group: u64, replica: u64, last: (u64, u64), voters: &[&[u64]]) -> Survivor {
+        let all = voters.iter().flat_map(|set| set.iter());
+        Survivor {
+            group: RaftGroup(group),
+            replica,
+            // Replica r is on node r + 100.
+            node: NodeId(replica + 100),
+            last: LogPosition { term: last.0, index: last.1 },
+            members: Members {
+                voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
+                replicas: all.map(|replica| (*replica, NodeId(replica + 100))).collect(),
+            },
+        }
+    }
+
+    #[test]
+    fn a_group_goes_on_by_itself_or_with_the_longest_log() {
+        let three: &[&[u64]] = &[&[1, 2, 3]];
+        let goes_on = |voters: &[u64]| Fate::GoesOn(voters.iter().map(|id| (*id, NodeId(id + 100))).collect());
+        let alone = |replica| Fate::Alone(replica, NodeId(replica + 100));
+        let cases = [
+            ("one of three", vec![survivor(1, 2, (3, 9), three)], alone(2)),
+            ("two of three", vec![survivor(1, 2, (3, 9), three), survivor(1, 1, (3, 7), three)], goes_on(&[1, 2, 3])),
+            (
+                "two of five: the later term has more than the longer log",
+                vec![survivor(1, 2, (3, 99), &[&[1, 2, 3, 4, 5]]), survivor(1, 4, (4, 9), &[&[1, 2, 3, 4, 5]])],
+                alone(4),
+            ),
+            (
+                "one that is being filled does not count, unless nobody else is left",
+                vec![survivor(1, 1, (3, 9), three), survivor(1, 9, (3, 10), three)],
+                alone(1),
+            ),
+            ("only one that is being filled", vec![survivor(1, 9, (3, 4), three)], alone(9)),
+            (
+                "both halves of a change need their majority",
+                vec![
+                    survivor(1, 1, (3, 9), &[&[1, 2, 3], &[1, 4, 5]]),
+                    survivor(1, 2, (3, 9), &[&[1, 2, 3], &[1, 4, 5]]),
+                ],
+                alone(2),
+            ),
+            (
+                "the newest membership counts",
+                vec![survivor(1, 1, (3, 12), &[&[1]]), survivor(1, 2, (3, 9), three)],
+                goes_on(&[1]),
+            ),
+            ("the registry has one log", vec![survivor(0, 1, (3, 9), three), survivor(0, 2, (3, 10), three)], alone(2)),
+        ];
+        for (what, mut left, expected) in cases {
+            let group = left[0].group;
+            assert_eq!(fates(&left).remove(&group), Some(expected.clone()), "{what}");
+            left.reverse();
+            assert_eq!(fates(&left).remove(&group), Some(expected), "{what}, told in another order");
+        }
+        assert!(fates(&[]).is_empty());
+    }
+}

@@ -1,0 +1,159 @@
+//! What a caller needs for a change of the registry.
+
+use weft_cluster_base::ids::{NodeId, TopicId};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{DrainNode, RemoveNode};
+use weft_proto::v1::{GroupSettings, Permission};
+
+use super::On;
+use crate::registry::State;
+
+/// What must be allowed to whoever asks for a command, and on what. `None`: that is something which `registry` does not have.
+pub fn needs<'a>(registry: &'a State, command: &'a Command) -> Option<(Permission, On<'a>)> {
+    let topic = |id: u32| registry.topic_by_id(TopicId(id)).map(|topic| On::Topic(&topic.namespace, &topic.name));
+    let schedule = |namespace: &str, name: &str| topic(registry.schedule(namespace, name)?.topic);
+    Some(match command {
+        Command::CreateTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
+        Command::ConfigureTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
+        Command::DeleteTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
+        Command::SetSchema(it) => (Permission::Admin, topic(it.topic)?),
+        Command::DeleteSchema(it) => (Permission::Admin, topic(it.topic)?),
+        // The node calls the handler in its own name: not everybody who reads events may choose what it calls.
+        Command::BindHandler(it) => (Permission::Admin, topic(it.topic)?),
+        Command::CreateGroup(it) => (Permission::Subscribe, topic(it.topic)?),
+        Command::ConfigureGroup(it) => (Permission::Subscribe, topic(it.topic)?),
+        Command::DeleteGroup(it) => (Permission::Subscribe, topic(it.topic)?),
+        Command::CreateSchedule(it) => (Permission::Publish, topic(it.topic)?),
+        Command::PauseSchedule(it) => (Permission::Publish, schedule(&it.namespace, &it.name)?),
+        Command::DeleteSchedule(it) => (Permission::Publish, schedule(&it.namespace, &it.name)?),
+        Command::OpenProducer(_) => (Permission::Publish, On::Anything),
+        Command::PutInstance(it) => (Permission::Register, On::Service(&it.namespace, &it.service)),
+        Command::ConfigureService(it) => (Permission::Register, On::Service(&it.namespace, &it.service)),
+        Command::Bootstrap(_)
+        | Command::Recover(_)
+        | Command::RegisterNode(_)
+        | Command::RemoveNode(_)
+        | Command::EdgesLost(_)
+        | Command::AnnounceKafkaBroker(_)
+        | Command::DeclareService(_)
+        | Command::MoveSlots(_)
+        | Command::ReleaseSlots(_)
+        | Command::DrainNode(_)
+        | Command::PlanShards(_)
+        | Command::ShardMoved(_)
+        | Command::ReplaceReplica(_)
+        | Command::PlanSeats(_)
+        | Command::SeatsTaken(_)
+        | Command::PreferLeader(_)
+        | Command::SetFeatureLevel(_)
+        | Command::RemoveInstance(_)
+        | Command::InstanceHealth(_)
+        | Command::RehomeInstances(_)
+        | Command::ObserversSeen(_)
+        | Command::BytesStored(_)
+        | Command::SetRole(_)
+        | Command::DeleteRole(_)
+        | Command::GrantRole(_)
+        | Command::PutToken(_)
+        | Command::RevokeToken(_)
+        | Command::SetQuota(_) => (Permission::Admin, On::Cluster),
+    })
+}
+
+/// The topics that whoever asks for a command publishes to by a group's parked events, if that is not the group's own matter: one
+/// that the command names; or those with a group whose parked events have the same topic by default, or would have.
+pub fn parks_in<'a>(registry: &'a State, command: &'a Command) -> Vec<On<'a>> {
+    let named = |settings: &'a Option<GroupSettings>| settings.as_ref()?.dead_letter_topic.as_deref();
+    let (topic, group, named) = match command {
+        Command::CreateGroup(it) => (it.topic, &it.name, named(&it.settings)),
+        Command::ConfigureGroup(it) if named(&it.settings).is_some() => (it.topic, &it.name, named(&it.settings)),
+        _ => return Vec::new(),
+    };
+    let Some(topic) = registry.topic_by_id(TopicId(topic)) else { return Vec::new() };
+    if let Some(name) = named.filter(|name| !name.is_empty()) {
+        return vec![On::Topic(&topic.namespace, name)];
+    }
+    // Names may have dots: `eu.billing` of `orders` and `billing` of `orders.eu` both park in `orders.eu.billing.parked`.
+    let both = format!("{}.{group}", topic.name);
+    let shares = |(at, _): (usize, &str)| {
+        let other = registry.topic(&topic.namespace, &both[..at]).filter(|other| other.id != topic.id)?;
+        // A dot in the group's own name reaches into another topic's names, also those of groups that come later.
+        let is_shared = at > topic.name.len() || registry.group(TopicId(other.id), &both[at + 1..]).is_some();
+        is_shared.then(|| On::Topic(&other.namespace, &other.name))
+    };
+    both.match_indices('.').filter_map(shares).collect()
+}
+
+/// What a command does, in words for people who look later.
+pub fn deed(command: &Command) -> &'static str {
+    match command {
+        Command::CreateTopic(_) => "create topic",
+        Command::ConfigureTopic(_) => "configure topic",
+        Command::DeleteTopic(_) => "delete topic",
+        Command::SetSchema(_) => "set schema",
+        Command::DeleteSchema(_) => "delete schema",
+        Command::BindHandler(_) => "bind handler",
+        Command::CreateGroup(_) => "create group",
+        Command::ConfigureGroup(_) => "configure group",
+        Command::DeleteGroup(_) => "delete group",
+        Command::CreateSchedule(_) => "create schedule",
+        Command::PauseSchedule(_) => "pause schedule",
+        Command::DeleteSchedule(_) => "delete schedule",
+        Command::OpenProducer(_) => "open producer",
+        Command::PutInstance(_) => "register instance",
+        Command::RemoveInstance(_) => "deregister instance",
+        Command::ConfigureService(_) => "configure service",
+        Command::RemoveNode(_) => "remove node",
+        Command::DrainNode(it) if it.undo => "undrain node",
+        Command::DrainNode(_) => "drain node",
+        Command::PlanShards(_) => "move shards",
+        Command::PreferLeader(_) => "move leader",
+        Command::SetFeatureLevel(_) => "finalize upgrade",
+        Command::SetRole(_) => "set role",
+        Command::DeleteRole(_) => "delete role",
+        Command::GrantRole(it) if it.undo => "take role",
+        Command::GrantRole(_) => "grant role",
+        Command::PutToken(_) => "create token",
+        Command::RevokeToken(_) => "revoke token",
+        Command::SetQuota(_) => "set quota",
+        // Nodes alone do this.
+        Command::Bootstrap(_)
+        | Command::Recover(_)
+        | Command::RegisterNode(_)
+        | Command::EdgesLost(_)
+        | Command::AnnounceKafkaBroker(_)
+        | Command::DeclareService(_)
+        | Command::MoveSlots(_)
+        | Command::ReleaseSlots(_)
+        | Command::ShardMoved(_)
+        | Command::ReplaceReplica(_)
+        | Command::PlanSeats(_)
+        | Command::SeatsTaken(_)
+        | Command::InstanceHealth(_)
+        | Command::RehomeInstances(_)
+        | Command::ObserversSeen(_)
+        | Command::BytesStored(_) => "keep the registry",
+    }
+}
+
+/// What a command is about, for the same people: nothing that lets anybody in.
+pub fn object(registry: &State, command: &Command) -> String {
+    let token = |id: &str, to: &str| format!("token {id} of {to}");
+    match command {
+        Command::SetRole(it) => format!("role {}", it.role.as_ref().map_or("", |role| role.name.as_str())),
+        Command::DeleteRole(it) => format!("role {}", it.name),
+        Command::GrantRole(it) => {
+            it.grant.as_ref().map_or_else(String::new, |it| format!("role {} of {}", it.role, it.to))
+        }
+        Command::PutToken(it) => it.token.as_ref().map_or_else(String::new, |it| token(&it.id, &it.principal)),
+        Command::RevokeToken(it) => token(&it.id, registry.token(&it.id).map_or("", |token| token.principal.as_str())),
+        Command::DrainNode(DrainNode { id, .. }) | Command::RemoveNode(RemoveNode { id, .. }) => {
+            format!("node {}", registry.node(NodeId(*id)).map_or("", |node| node.name.as_str()))
+        }
+        Command::PreferLeader(it) => format!("shard {}", it.shard),
+        Command::SetQuota(it) => {
+            format!("namespace {}", it.quota.as_ref().map_or("", |quota| quota.namespace.as_str()))
+        }
+        _ => needs(registry, command).map_or_else(String::new, |(_, on)| on.to_string()),
+    }
+}

@@ -1,0 +1,225 @@
+//! Authorization: decides whether a caller may make a request, from the node's current view.
+//!
+//! A caller has the roles that are granted to it, to its groups and to everybody. Each role lists permissions, and the topics,
+//! services and methods that they apply to. A node that does not enforce access permits everything.
+
+mod command;
+mod methods;
+mod token;
+
+use std::fmt;
+
+use weft_proto::internal::v1::TokenRecord;
+use weft_proto::v1::{Error, ErrorCode, Permission, Role};
+
+pub use command::{deed, needs, object, parks_in};
+pub use methods::{check_call, may_call_all};
+pub use token::{Token, is_token, without_secrets};
+
+use crate::registry::names::{namespace_or_default, shown};
+use crate::registry::{ADMIN, State};
+use crate::view::ClusterView;
+use weft_cluster_base::caller::{ANONYMOUS, Caller, Proof};
+use weft_cluster_base::errors::error;
+use weft_cluster_base::filter::glob;
+use weft_cluster_base::ids::Millis;
+
+/// What begins the groups of principals, where roles are granted to them.
+pub const GROUP: &str = "group:";
+
+/// What a request is about. An empty namespace stands for "default".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum On<'a> {
+    /// A topic: its namespace and its name.
+    Topic(&'a str, &'a str),
+    /// At least one topic of this namespace.
+    AnyTopic(&'a str),
+    /// A service: its namespace and its name.
+    Service(&'a str, &'a str),
+    /// Nodes, shards, and access itself.
+    Cluster,
+    /// Something, whatever it is.
+    Anything,
+}
+
+/// Whether a caller may do something now. Nobody but nodes publishes to the audit's topic, whether or not access is enforced: what is
+/// there would prove nothing.
+///
+/// # Errors
+/// `UNAUTHENTICATED`: it has not shown who it is, or its token was revoked. `PERMISSION_DENIED`, with the role that would allow it.
+pub fn check(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+    if wants == Permission::Publish
+        && caller.proof != Proof::Node
+        && let On::Topic(namespace, name) = on
+        && view.is_audit(namespace, name)
+    {
+        return Err(error(
+            ErrorCode::PermissionDenied,
+            format!("{on} is the audit topic: only nodes may publish to it"),
+        ));
+    }
+    if view.enforces_access { decide(view, caller, wants, on) } else { Ok(()) }
+}
+
+/// Returns whether a caller's roles allow a request. Unlike [`check`] it builds no error, so it suits the filtering of lists.
+pub fn permits(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> bool {
+    !view.enforces_access
+        || caller.proof == Proof::Node
+        || groups(view, caller).is_ok_and(|groups| may(&view.registry, &caller.principal, groups, wants, on))
+}
+
+/// Returns whether a caller may publish to, subscribe to or administer a topic.
+pub fn may_see_topic(view: &ClusterView, caller: &Caller, namespace: &str, name: &str) -> bool {
+    let permissions = [Permission::Subscribe, Permission::Publish, Permission::Admin];
+    permissions.into_iter().any(|wants| permits(view, caller, wants, On::Topic(namespace, name)))
+}
+
+/// Whether a caller may look at what there is: names, settings and positions. Whoever has a role may.
+///
+/// # Errors
+/// As of [`check`].
+pub fn check_known(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
+    if !view.enforces_access || caller.proof == Proof::Node {
+        return Ok(());
+    }
+    let groups = groups(view, caller)?;
+    if roles(&view.registry, &caller.principal, groups).next().is_some() {
+        return Ok(());
+    }
+    if caller.proof == Proof::None {
+        return Err(unknown("read anything"));
+    }
+    let message = format!("{} has no role: an administrator can grant one with `weft grant add`", caller.principal);
+    Err(error(ErrorCode::PermissionDenied, message))
+}
+
+/// The same as [`check`] where access is enforced.
+fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+    if caller.proof == Proof::Node {
+        return Ok(());
+    }
+    let registry = &*view.registry;
+    let groups = groups(view, caller)?;
+    if may(registry, &caller.principal, groups, wants, on) {
+        return Ok(());
+    }
+    let what = format!("{} {on}", verb(wants));
+    if caller.proof == Proof::None {
+        return Err(unknown(&what));
+    }
+    let who = &caller.principal;
+    let message = format!("{who} may not {what}: {}", way_in(registry, who, on, |role| allows(role, wants, on)));
+    Err(error(ErrorCode::PermissionDenied, message))
+}
+
+/// Describes a grant of a role that `permits` a request. It never recommends `admin`, the first role, for one topic or service.
+fn way_in(registry: &State, who: &str, on: On<'_>, permits: impl Fn(&Role) -> bool) -> String {
+    let role = registry.roles().skip(1).find(|role| permits(role)).map(|role| role.name.as_str());
+    match (role, on) {
+        (None, On::Topic(..) | On::AnyTopic(_) | On::Service(..)) => {
+            "only the role admin would allow it; create a narrower role with `weft role set`".to_owned()
+        }
+        (role, _) => {
+            let role = role.unwrap_or(ADMIN);
+            let quote = if who.contains(' ') { "\"" } else { "" };
+            format!("the role {role} would allow it (`weft grant add {role} {quote}{who}{quote}`)")
+        }
+    }
+}
+
+/// Whether somebody has a role that allows something.
+pub(crate) fn may(registry: &State, principal: &str, groups: &[String], wants: Permission, on: On<'_>) -> bool {
+    roles(registry, principal, groups).any(|role| allows(role, wants, on))
+}
+
+/// Whether a role is for administrators of the cluster.
+pub(crate) fn administers(role: &Role) -> bool {
+    allows(role, Permission::Admin, On::Cluster)
+}
+
+/// The groups of a caller, if it is who it says.
+fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String], Error> {
+    let who = &caller.principal;
+    let id = match &caller.proof {
+        Proof::Token(id) => id,
+        Proof::Claims(claims) if claims.until <= view.as_of => {
+            return Err(error(ErrorCode::Unauthenticated, format!("the token of {who} has expired: get a new one")));
+        }
+        Proof::Claims(claims) => return Ok(&claims.groups),
+        Proof::None | Proof::Node | Proof::Certificate => return Ok(&[]),
+    };
+    let why = match view.registry.token(id) {
+        None => format!("the token {id} of {who} was revoked"),
+        Some(token) if has_ended(token, view.as_of) => {
+            let ended = shown_time(Millis(token.expires_ms));
+            format!("the token {id} of {who} expired at {ended}; create a new one with `weft token create {who}`")
+        }
+        Some(token) => return Ok(&token.groups),
+    };
+    Err(error(ErrorCode::Unauthenticated, why))
+}
+
+/// Whether a token is over at this time.
+pub(crate) fn has_ended(token: &TokenRecord, at: Millis) -> bool {
+    token.expires_ms != 0 && token.expires_ms <= at.0
+}
+
+/// A time in UTC.
+fn shown_time(at: Millis) -> String {
+    jiff::Timestamp::from_millisecond(at.0).map_or_else(|_| format!("{at} ms"), |time| time.to_string())
+}
+
+fn roles<'a>(registry: &'a State, principal: &'a str, groups: &'a [String]) -> impl Iterator<Item = &'a Role> {
+    let others = (principal != ANONYMOUS).then(|| registry.granted_to(ANONYMOUS));
+    let of_groups = groups.iter().flat_map(move |group| registry.granted_to(&format!("{GROUP}{group}")));
+    registry.granted_to(principal).chain(of_groups).chain(others.into_iter().flatten())
+}
+
+fn allows(role: &Role, wants: Permission, on: On<'_>) -> bool {
+    let fits = |patterns: &[String], name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name));
+    let in_namespace = |namespace: &str| fits(&role.namespaces, namespace_or_default(namespace));
+    let is_for_all = role.topics.is_empty() && role.services.is_empty();
+    role.allows.contains(&wants.into())
+        && match on {
+            On::Topic(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.topics, name)),
+            On::AnyTopic(namespace) => in_namespace(namespace) && (is_for_all || !role.topics.is_empty()),
+            On::Service(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.services, name)),
+            On::Cluster => is_for_all && role.namespaces.iter().any(|pattern| pattern == "*"),
+            On::Anything => true,
+        }
+}
+
+fn unknown(what: &str) -> Error {
+    let message = format!(
+        "authentication is required: to {what}, send a token (`authorization: Bearer weft_...`, `weft --token`, a SASL password) \
+             or present a client certificate"
+    );
+    error(ErrorCode::Unauthenticated, message)
+}
+
+fn verb(wants: Permission) -> &'static str {
+    match wants {
+        Permission::Publish => "publish to",
+        Permission::Subscribe => "subscribe to",
+        Permission::Call => "call",
+        Permission::Register => "register instances of",
+        Permission::Tap => "tap",
+        Permission::Admin | Permission::Unspecified => "administer",
+    }
+}
+
+impl fmt::Display for On<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named = |namespace: &str, name: &str| shown(&format!("{}/{name}", namespace_or_default(namespace)));
+        match self {
+            On::Topic(namespace, name) => write!(out, "topic {}", named(namespace, name)),
+            On::AnyTopic(namespace) => write!(out, "any topic of namespace {}", shown(namespace_or_default(namespace))),
+            On::Service(namespace, name) => write!(out, "service {}", named(namespace, name)),
+            On::Cluster => out.write_str("the cluster"),
+            On::Anything => out.write_str("anything"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

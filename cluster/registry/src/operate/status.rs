@@ -1,0 +1,288 @@
+//! The cluster as clients are told of it, from what one node knows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_cluster_base::ids::{NodeId, ShardId};
+use weft_proto::internal::v1::ShardRecord;
+use weft_proto::v1;
+
+use super::homes;
+use crate::placement::SEATS_MIN;
+use crate::registry::holds_replicas;
+use crate::view::{ClusterView, MemberState};
+
+/// Live members without the counts, which change with every failover.
+pub fn live(view: &ClusterView) -> Vec<v1::Member> {
+    let alive = |member: &v1::Member| member.state() == v1::MemberState::Alive;
+    let bare = |member| v1::Member { shards_owned: 0, replicas: 0, instances: 0, ..member };
+    members(view).into_iter().filter(alive).map(bare).collect()
+}
+
+/// Every node that the registry or gossip knows, by id. One whose name went over to another node is left out.
+pub fn members(view: &ClusterView) -> Vec<v1::Member> {
+    let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
+    view.owners.values().for_each(|owner| *owned.entry(owner.node).or_default() += 1);
+    let mut replicas: BTreeMap<u64, u32> = BTreeMap::new();
+    let held = view.registry.shards().flat_map(|row| &row.replicas);
+    held.for_each(|replica| *replicas.entry(replica.node).or_default() += 1);
+
+    let registered = view.registry.nodes().map(|node| NodeId(node.id));
+    let ids: BTreeSet<NodeId> = registered.chain(view.members.keys().copied()).collect();
+    let taken = |id: &NodeId| {
+        let named = view.members.get(id).and_then(|member| view.registry.node_by_name(&member.name));
+        named.is_some_and(|node| node.id != id.0)
+    };
+    // Gossip remembers for a while who was removed.
+    let removed =
+        |id: &NodeId| view.registry.node(*id).is_none() && !view.usable(*id) && view.registry.cluster_id() != 0;
+    let homes = homes(view);
+    let present = ids.into_iter().filter(|id| !taken(id) && !removed(id));
+    present
+        .map(|id| v1::Member {
+            shards_owned: owned.get(&id).copied().unwrap_or(0),
+            replicas: replicas.get(&id.0).copied().unwrap_or(0),
+            instances: homes.get(&id).copied().unwrap_or(0),
+            ..member(view, id)
+        })
+        .collect()
+}
+
+/// Gossip knows newer addresses than the registry; the registry knows those that gossip has not met.
+fn member(view: &ClusterView, id: NodeId) -> v1::Member {
+    let record = view.registry.node(id);
+    let registered = v1::Member {
+        voter: record.is_some_and(|record| record.registry_votes),
+        draining: record.is_some_and(|record| record.draining),
+        edge: record.is_some_and(|record| record.edge),
+        successor: record.map(|record| record.successor.clone()).unwrap_or_default(),
+        feature_level_max: record.map_or(0, |record| record.level_max),
+        ..Default::default()
+    };
+    if let Some(member) = view.members.get(&id) {
+        let state = match member.state {
+            MemberState::Alive => v1::MemberState::Alive,
+            MemberState::Suspect => v1::MemberState::Suspect,
+            MemberState::Down => v1::MemberState::Down,
+            MemberState::Left => v1::MemberState::Left,
+        };
+        return v1::Member {
+            id: id.0,
+            name: member.name.clone(),
+            zone: member.zone.clone(),
+            state: state.into(),
+            generation: member.generation.0,
+            client_address: member.client_address.clone(),
+            peer_address: member.peer_address.clone(),
+            version: member.version.clone(),
+            disk_full: member.disk_full,
+            ..registered
+        };
+    }
+    let record = record.cloned().unwrap_or_default();
+    let state = if id == view.me { v1::MemberState::Alive } else { v1::MemberState::Down };
+    v1::Member {
+        id: id.0,
+        name: record.name,
+        zone: record.zone,
+        state: state.into(),
+        generation: record.generation,
+        client_address: record.client_address,
+        peer_address: record.peer_address,
+        version: record.version,
+        ..registered
+    }
+}
+
+/// What a replica on this node knows of its shard's leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leader {
+    /// No replica of the shard runs here.
+    NotHere,
+    /// It has heard of none.
+    Unknown,
+    /// It follows this one, or leads.
+    Known(NodeId),
+}
+
+/// How the cluster is, and what is wrong with it. `missing_links`: nodes that this one has had no link with for a while, and
+/// why. `leader_of`: what replicas here know.
+pub fn summary(
+    view: &ClusterView,
+    missing_links: &[(NodeId, String)],
+    leader_of: &dyn Fn(ShardId) -> Leader,
+) -> v1::ClusterStatus {
+    let members = members(view);
+    let shards_total = view.registry.shards_total();
+    let shards = || (0..shards_total).map(ShardId);
+    // Without a majority of its replicas an owner, or a leader, may still hold itself for one, and can do nothing.
+    // The last owner announced may have handed a shard over to a node that has died of it: the replica here knows sooner.
+    let is_led = |shard: ShardId| match leader_of(shard) {
+        Leader::NotHere => true,
+        Leader::Unknown => false,
+        Leader::Known(leader) => view.usable(leader),
+    };
+    let is_owned = |shard: &ShardId| {
+        view.owner_of_shard(*shard).is_some() && has_majority(replicas_alive(view, *shard)) && is_led(*shard)
+    };
+    let owned = count(shards().filter(is_owned).count());
+    let underreplicated = count(shards().filter(|shard| underreplicated(view, *shard)).count());
+    let voters: Vec<NodeId> = view.registry.registry_voters().collect();
+    let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
+    let leader = view.registry_leader.filter(leads);
+    let registry_bears = bears(alive(view, voters.iter().copied()));
+    let shards_bear = shards().map(|shard| bears(replicas_alive(view, shard))).min().unwrap_or(0);
+
+    let mut problems = Vec::new();
+    let mut problem = |holds: bool, what: &dyn Fn() -> String| {
+        if holds {
+            problems.push(what());
+        }
+    };
+    problem(shards_total == 0, &|| "the cluster is not bootstrapped".into());
+    problem(leader.is_none(), &|| "the registry has no leader: topics, groups and services cannot be created".into());
+    problem(owned < shards_total, &|| {
+        let ownerless = shards_total - owned;
+        let verb = if ownerless == 1 { "has" } else { "have" };
+        format!("{ownerless} of {} {verb} no owner", counted(shards_total, "shard"))
+    });
+    problem(underreplicated > 0, &|| {
+        let verb = if underreplicated == 1 { "is" } else { "are" };
+        format!("{} {verb} underreplicated", counted(underreplicated, "shard"))
+    });
+    // Three nodes can bear a failure, however few of them vote.
+    let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
+    let seats = || view.registry.registry_seats().map(|(node, _)| node);
+    problem(nodes.max(seats().count()) >= SEATS_MIN && registry_bears == 0, &|| {
+        let away = names(seats().filter(|node| !view.usable(*node)).map(|node| view.name_of(node)));
+        let filled = seats().filter(|node| view.usable(*node) && !voters.contains(node));
+        let filled = names(filled.map(|node| view.name_of(node)));
+        format!(
+            "the registry cannot tolerate another failure: {} of {} {}; voters not responding: {away}; \
+             voters catching up: {filled}",
+            voters.len(),
+            counted(count(nodes), "node"),
+            if voters.len() == 1 { "votes" } else { "vote" }
+        )
+    });
+    for member in view.members.values().filter(|member| view.usable(member.id) && member.disk_full) {
+        problem(true, &|| format!("the disk of {} is full: it accepts no events until space is freed", member.name));
+    }
+    for member in view.members.values().filter(|member| view.usable(member.id) && member.replicas_fenced > 0) {
+        let name = &member.name;
+        let fenced = member.replicas_fenced;
+        problem(true, &|| format!("replicas on {name} failed an integrity check and must be rebuilt ({fenced})"));
+    }
+    // Of a dead one its own absence is said already.
+    for (node, reason) in missing_links.iter().filter(|(node, _)| view.present(*node)) {
+        let me = view.name_of(view.me);
+        let node = view.name_of(*node);
+        problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
+    }
+    // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
+    if !problems.is_empty() {
+        let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));
+        let mut absences: Vec<String> = absent.filter_map(absence).collect();
+        absences.sort();
+        problems.splice(..0, absences);
+    }
+    v1::ClusterStatus {
+        cluster_id: view.registry.cluster_id(),
+        node: view.name_of(view.me),
+        members_alive: count(members.iter().filter(|member| member.state() == v1::MemberState::Alive).count()),
+        members_total: count(members.len()),
+        registry_leader: leader.map(|leader| view.name_of(leader)).unwrap_or_default(),
+        registry_index: view.registry.applied().map_or(0, |applied| applied.index),
+        shards_total,
+        shards_owned: owned,
+        shards_underreplicated: underreplicated,
+        topics: count(view.registry.topics_count()),
+        feature_level: view.registry.level(),
+        healthy: problems.is_empty(),
+        problems,
+        registry_voters: count(voters.len()),
+        registry_failures_max: registry_bears,
+        shards_failures_max: shards_bear,
+    }
+}
+
+/// Describes a member that is not alive, such as "node n3 is down".
+pub fn absence(member: &v1::Member) -> Option<String> {
+    let state = match member.state() {
+        v1::MemberState::Alive => return None,
+        v1::MemberState::Suspect => "is not responding",
+        v1::MemberState::Left => "is down (it was shut down)",
+        v1::MemberState::Down | v1::MemberState::Unspecified => "is down",
+    };
+    Some(format!("node {} {state}", member.name))
+}
+
+/// Formats a count with a regular noun: "1 shard", "3 shards".
+pub(super) fn counted(count: u32, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(super) fn count(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+fn names(names: impl Iterator<Item = String>) -> String {
+    let names: Vec<String> = names.collect();
+    if names.is_empty() { "none".into() } else { names.join(", ") }
+}
+
+/// How many more of these voters may fail while a majority of them stays.
+fn bears((all, alive): (usize, usize)) -> u32 {
+    count(alive.saturating_sub(all / 2 + 1))
+}
+
+/// Whether a majority of these voters is alive. Of none, nothing is known that speaks against it.
+fn has_majority((all, alive): (usize, usize)) -> bool {
+    all == 0 || alive > all / 2
+}
+
+/// How many these are, and how many of them are alive.
+fn alive(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> (usize, usize) {
+    voters.fold((0, 0), |(all, alive), node| (all + 1, alive + usize::from(view.usable(node))))
+}
+
+/// The same of a shard's replicas. One that has failed is not alive, however well its node is.
+fn replicas_alive(view: &ClusterView, shard: ShardId) -> (usize, usize) {
+    let (all, alive) = alive(view, view.replicas_of(shard));
+    (all, alive - usize::from(view.refilled(shard).is_some_and(|node| view.usable(node))))
+}
+
+/// Too few replicas for the nodes there are, one on a node that does not answer or whose disk is full, or one that is
+/// being filled.
+fn underreplicated(view: &ClusterView, shard: ShardId) -> bool {
+    let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
+    let wanted = (view.registry.replication() as usize).min(nodes);
+    let moving = view.registry.shard(shard).is_some_and(|row| !row.target.is_empty());
+    let takes = |node: &NodeId| view.usable(*node) && view.has_room(*node);
+    moving || view.replicas_of(shard).filter(takes).count() < wanted
+}
+
+/// Where a shard is, who owns it and where it goes.
+pub fn shard(view: &ClusterView, shard: ShardId) -> v1::Shard {
+    let owner = view.owner_of_shard(shard);
+    v1::Shard {
+        shard: shard.0,
+        owner: owner.map(|owner| view.name_of(owner.node)).unwrap_or_default(),
+        epoch: owner.map_or(0, |owner| owner.epoch.0),
+        replicas: view.replicas_of(shard).map(|node| view.name_of(node)).collect(),
+        moving: view.registry.shard(shard).map(|row| moving(view, row)).unwrap_or_default(),
+        preferred: view.registry.shard(shard).map(|row| view.name_of(NodeId(row.preferred))).unwrap_or_default(),
+    }
+}
+
+/// The nodes that are in one of replicas and target only.
+fn moving(view: &ClusterView, row: &ShardRecord) -> Vec<String> {
+    if row.target.is_empty() {
+        return Vec::new();
+    }
+    let nodes = |replicas: &[weft_proto::internal::v1::ReplicaRecord]| -> BTreeSet<u64> {
+        replicas.iter().map(|replica| replica.node).collect()
+    };
+    let now = nodes(&row.replicas);
+    let then = nodes(&row.target);
+    now.symmetric_difference(&then).map(|node| view.name_of(NodeId(*node))).collect()
+}

@@ -1,0 +1,147 @@
+//! Runs commands: the same entries in the same order give the same state on every node.
+
+use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::ids::{LogPosition, Millis};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{Done, RegistryCommand, RegistryEntry, RegistryOutcome};
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::State;
+use super::level::level_of;
+use super::limits::FEATURE_LEVEL;
+
+/// What a command did, or why it was refused; a refused one has changed nothing.
+pub(super) type Answer = Result<Outcome, Error>;
+
+/// A command without an answer of its own succeeded.
+pub(super) const DONE: Answer = Ok(Outcome::Done(Done {}));
+
+/// Refuses what is wrong at any time.
+pub(super) fn invalid(message: impl Into<String>) -> Error {
+    error(ErrorCode::InvalidArgument, message)
+}
+
+/// Refuses what is wrong now.
+pub(super) fn not_now(message: impl Into<String>) -> Error {
+    error(ErrorCode::FailedPrecondition, message)
+}
+
+/// Refuses what would take a table over its limit.
+pub(super) fn full(limit: &str, max: impl TryInto<u64> + std::fmt::Display) -> Error {
+    let message = format!("the registry has reached its limit of {max} {limit}");
+    let name = format!("{}_max", limit.to_lowercase().replace(' ', "_"));
+    over(ErrorCode::Overloaded, name, max.try_into().unwrap_or(u64::MAX), message)
+}
+
+impl State {
+    /// Applies one committed entry and says what it did. A refused command changes nothing but `applied` and
+    /// log time. An entry at or before `applied` is answered with an error and changes nothing. A command that has run
+    /// under its id is answered as it was then, with the index that it had.
+    ///
+    /// Errors in the outcome: INVALID_ARGUMENT, TOPIC_EXISTS, UNKNOWN_TOPIC, UNKNOWN_GROUP, NOT_FOUND, FAILED_PRECONDITION
+    /// (also: a plan for another version of the table), FEATURE_LEVEL (the command is of a level above the
+    /// cluster's, or unknown here), OVERLOADED (a named limit of a table).
+    pub fn apply(&mut self, at: LogPosition, entry: &RegistryEntry) -> RegistryOutcome {
+        let outcome =
+            |answer: Answer| RegistryOutcome { index: at.index, outcome: Some(answer.unwrap_or_else(Outcome::Error)) };
+        if let Some(applied) = self.applied.filter(|applied| at.index <= applied.index) {
+            let message = format!("entry {at} was applied before: the registry is at {applied}");
+            return outcome(Err(error(ErrorCode::Internal, message)));
+        }
+        self.applied = Some(at);
+        self.log_time = self.log_time.max(Millis(entry.log_time_ms));
+        let id = entry.command.as_ref().map_or(0, |command| command.id);
+        if let Some(answered) = self.answered.get(id) {
+            return answered.clone();
+        }
+        let outcome = outcome(self.run(entry.command.as_ref()));
+        self.answered.note(id, self.log_time, &outcome);
+        outcome
+    }
+
+    /// Notes an entry that is no command (a membership, a blank entry): it only moves `applied`.
+    pub fn note(&mut self, at: LogPosition) {
+        if self.applied.is_none_or(|applied| at.index > applied.index) {
+            self.applied = Some(at);
+        }
+    }
+
+    /// Refuses what is of a higher feature level than the cluster: it may not be written, for some nodes may not know it.
+    ///
+    /// # Errors
+    /// FEATURE_LEVEL, with what to do.
+    pub fn knows(&self, level: u32) -> Result<(), Error> {
+        if level <= self.level {
+            return Ok(());
+        }
+        let message = format!(
+            "this needs feature level {level}, and the cluster runs at {}: upgrade all nodes, then `weft cluster upgrade \
+             finalize`",
+            self.level
+        );
+        Err(error(ErrorCode::FeatureLevel, message))
+    }
+
+    fn run(&mut self, command: Option<&RegistryCommand>) -> Answer {
+        let Some((level, command)) = command.and_then(|it| it.command.as_ref().map(|command| (it.level, command)))
+        else {
+            return Err(error(
+                ErrorCode::FeatureLevel,
+                format!("the command is unknown to this version, which supports feature level {FEATURE_LEVEL}"),
+            ));
+        };
+        if let Command::Bootstrap(bootstrap) = command {
+            return self.bootstrap(level, bootstrap);
+        }
+        if self.cluster_id == 0 {
+            return Err(not_now("the cluster is not bootstrapped yet"));
+        }
+        self.knows(level.max(level_of(command)))?;
+        match command {
+            Command::Bootstrap(_) => Err(not_now("the cluster is already bootstrapped")),
+            Command::Recover(command) => self.recover(command),
+            Command::RegisterNode(command) => self.register_node(command),
+            Command::DrainNode(command) => self.drain_node(command),
+            Command::RemoveNode(command) => self.remove_node(command),
+            Command::EdgesLost(command) => self.edges_lost(command),
+            Command::AnnounceKafkaBroker(command) => self.announce_kafka_broker(command),
+            Command::CreateTopic(command) => self.create_topic(command),
+            Command::ConfigureTopic(command) => self.configure_topic(command),
+            Command::DeleteTopic(command) => self.delete_topic(command),
+            Command::OpenProducer(command) => self.open_producer(command),
+            Command::CreateGroup(command) => self.create_group(command),
+            Command::DeleteGroup(command) => self.delete_group(command),
+            Command::ConfigureGroup(command) => self.configure_group(command),
+            Command::BindHandler(command) => self.bind_handler(command),
+            Command::ObserversSeen(command) => self.observers_seen(command),
+            Command::PlanShards(command) => self.plan_shards(command),
+            Command::ShardMoved(command) => self.shard_moved(command),
+            Command::ReplaceReplica(command) => self.replace_replica(command),
+            Command::PlanSeats(command) => self.plan_seats(command),
+            Command::SeatsTaken(command) => self.seats_taken(command),
+            Command::PreferLeader(command) => self.prefer_leader(command),
+            Command::SetFeatureLevel(command) => self.set_feature_level(command),
+            Command::PutInstance(command) => self.put_instance(command),
+            Command::RemoveInstance(command) => self.remove_instance(command),
+            Command::InstanceHealth(command) => self.instance_health(command),
+            Command::RehomeInstances(command) => self.rehome_instances(command),
+            Command::ConfigureService(command) => self.configure_service(command),
+            Command::DeclareService(command) => self.declare_service(command),
+            Command::MoveSlots(command) => self.move_slots(command),
+            Command::ReleaseSlots(command) => self.release_slots(command),
+            Command::CreateSchedule(command) => self.create_schedule(command),
+            Command::PauseSchedule(command) => self.pause_schedule(command),
+            Command::DeleteSchedule(command) => self.delete_schedule(command),
+            Command::SetSchema(command) => self.set_schema(command),
+            Command::DeleteSchema(command) => self.delete_schema(command),
+            Command::SetRole(command) => self.set_role(command.role.as_ref()),
+            Command::DeleteRole(command) => self.delete_role(&command.name),
+            Command::GrantRole(command) => self.grant_role(command),
+            Command::PutToken(command) => self.put_token(command),
+            Command::RevokeToken(command) => self.revoke_token(command),
+            Command::SetQuota(command) => self.set_quota(command.quota.as_ref()),
+            Command::BytesStored(command) => self.bytes_stored(command),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Groups and producers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::filter::Filter;
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    ConfigureGroup, CreateGroup, DeleteGroup, GroupRecord, OpenProducer, ProducerRecord, TopicRecord,
+};
+use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, StartAt};
+
+use super::apply::{Answer, DONE, full, invalid, not_now};
+use super::limits::{
+    ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
+    GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX, TOPIC_NAME_CHARS_MAX,
+};
+use super::{State, migrate_group, names, stored_group_settings};
+use crate::group_config::Config;
+
+impl State {
+    /// Makes a group, or answers with the record of the one there is: its start and deadline stay as they are.
+    pub(super) fn create_group(&mut self, command: &CreateGroup) -> Answer {
+        names::check("group", &command.name).map_err(invalid)?;
+        let topic = TopicId(command.topic);
+        let Some(record) = self.topic_by_id(topic) else {
+            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {topic}")));
+        };
+        if let Some(group) = self.group(topic, &command.name) {
+            return Ok(Outcome::Group(group.clone()));
+        }
+        let start = match command.start {
+            0 => StartAt::Earliest as u32,
+            start if start == StartAt::Earliest as u32 || start == StartAt::Now as u32 => start,
+            start => return Err(invalid(format!("start is {start}: use 1 (earliest) or 2 (now)"))),
+        };
+        let settings = stored_group_settings(command.settings.clone(), command.ack_deadline_ms);
+        check_settings(&settings, record)?;
+        self.check_parking(
+            record,
+            &GroupRecord { name: command.name.clone(), settings: Some(settings.clone()), ..GroupRecord::default() },
+        )?;
+        if self.group_names.get(&topic).is_some_and(|groups| groups.len() >= GROUPS_PER_TOPIC_MAX) {
+            return Err(full("groups of this topic", GROUPS_PER_TOPIC_MAX));
+        }
+        if self.groups.len() >= GROUPS_MAX {
+            return Err(full("groups", GROUPS_MAX));
+        }
+        let id = self.next_group_id;
+        self.next_group_id = id.checked_add(1).ok_or_else(|| full("group ids", u32::MAX))?;
+        let name = command.name.clone();
+        let created_ms = self.log_time.0;
+        let record =
+            GroupRecord { id, topic: topic.0, name, start, created_ms, settings: Some(settings), ..Default::default() };
+        Ok(Outcome::Group(self.put_group(record)))
+    }
+
+    /// Changes the settings that the command has. Its shards take them over when they see them.
+    pub(super) fn configure_group(&mut self, command: &ConfigureGroup) -> Answer {
+        let topic = TopicId(command.topic);
+        let (Some(record), Some(group)) = (self.topic_by_id(topic), self.group(topic, &command.name)) else {
+            return Err(unknown_group(topic, &command.name));
+        };
+        let settings =
+            changed(group.settings.clone().unwrap_or_default(), command.settings.clone().unwrap_or_default());
+        check_settings(&settings, record)?;
+        let group = GroupRecord { settings: Some(settings), ..group.clone() };
+        self.check_parking(record, &group)?;
+        Ok(Outcome::Group(self.put_group(group)))
+    }
+
+    /// Refuses a group whose parked events could come back to its topic, parked by the groups of the topics on their way.
+    fn check_parking(&self, topic: &TopicRecord, group: &GroupRecord) -> Result<(), Error> {
+        if self.level < PARKING_CHECKED_SINCE {
+            return Ok(());
+        }
+        let first = dead_letter_topic(&topic.name, group);
+        let mut seen = BTreeSet::from([first.clone()]);
+        let mut next = vec![first.clone()];
+        while let Some(name) = next.pop() {
+            let Some(on) = self.topic(&topic.namespace, &name) else { continue };
+            for other in self.groups_of(TopicId(on.id)) {
+                let target = dead_letter_topic(&name, other);
+                if target == topic.name {
+                    return Err(invalid(format!(
+                        "the group's parked events go to {first} and could loop back: group {} of {name} parks into {}; use \
+             another dead_letter_topic",
+                        other.name, topic.name
+                    )));
+                }
+                if seen.insert(target.clone()) {
+                    next.push(target);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets a group. Its shards drop its cursors when they see it gone.
+    pub(super) fn delete_group(&mut self, command: &DeleteGroup) -> Answer {
+        let topic = TopicId(command.topic);
+        let id = self.group_names.get_mut(&topic).and_then(|groups| groups.remove(&command.name));
+        let id = id.ok_or_else(|| unknown_group(topic, &command.name))?;
+        if self.group_names.get(&topic).is_some_and(OrdMap::is_empty) {
+            self.group_names.remove(&topic);
+        }
+        self.groups.remove(&id);
+        self.note_handler(id, None);
+        DONE
+    }
+
+    /// Opens a session: a name's next, or the only one of a fresh id. Only names take room in the registry.
+    pub(super) fn open_producer(&mut self, command: &OpenProducer) -> Answer {
+        if command.name.is_empty() {
+            let id = self.allocate_producer_id();
+            return Ok(Outcome::Producer(ProducerRecord { name: String::new(), id, epoch: 1 }));
+        }
+        names::check("producer", &command.name).map_err(invalid)?;
+        let record = match self.producer(&command.name) {
+            Some(last) => {
+                let epoch = last.epoch.checked_add(1);
+                let epoch = epoch.ok_or_else(|| not_now(format!("producer {:?} has no epoch left", last.name)))?;
+                ProducerRecord { epoch, ..last.clone() }
+            }
+            None if self.producers.len() >= PRODUCERS_MAX => return Err(full("named producers", PRODUCERS_MAX)),
+            None => ProducerRecord { name: command.name.clone(), id: self.allocate_producer_id(), epoch: 1 },
+        };
+        self.producers.insert(record.name.clone(), Arc::new(record.clone()));
+        Ok(Outcome::Producer(record))
+    }
+
+    fn allocate_producer_id(&mut self) -> u64 {
+        self.next_producer_id += 1;
+        self.next_producer_id - 1
+    }
+
+    /// Stores a group, and returns its record as stored.
+    pub(super) fn put_group(&mut self, mut group: GroupRecord) -> GroupRecord {
+        migrate_group(&mut group);
+        let id = GroupId(group.id);
+        self.note_handler(id, group.handler.as_ref());
+        self.group_names.entry(TopicId(group.topic)).or_default().insert(group.name.clone(), id);
+        self.groups.insert(id, Arc::new(group.clone()));
+        group
+    }
+}
+
+/// Nodes that know less than this feature level take what would go round in circles, so all have to.
+const PARKING_CHECKED_SINCE: u32 = 2;
+
+pub(super) fn unknown_group(topic: TopicId, name: &str) -> Error {
+    error(ErrorCode::UnknownGroup, format!("the topic with ID {topic} has no group {name:?}"))
+}
+
+/// The settings with those of `change` in place of their own.
+fn changed(settings: GroupSettings, change: GroupSettings) -> GroupSettings {
+    GroupSettings {
+        ack_deadline_ms: change.ack_deadline_ms.or(settings.ack_deadline_ms),
+        max_deliveries: change.max_deliveries.or(settings.max_deliveries),
+        backoff_first_ms: change.backoff_first_ms.or(settings.backoff_first_ms),
+        backoff_max_ms: change.backoff_max_ms.or(settings.backoff_max_ms),
+        backoff_factor: change.backoff_factor.or(settings.backoff_factor),
+        backoff_jitter: change.backoff_jitter.or(settings.backoff_jitter),
+        max_in_flight: change.max_in_flight.or(settings.max_in_flight),
+        order: change.order.or(settings.order),
+        paused: change.paused.or(settings.paused),
+        dead_letter_topic: change.dead_letter_topic.or(settings.dead_letter_topic),
+        filter: change.filter.or(settings.filter),
+        accept: change.accept.or(settings.accept),
+    }
+}
+
+/// Checks a group's settings, as they would be.
+fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), Error> {
+    let ranges = [
+        ("ack_deadline_ms", settings.ack_deadline_ms, ACK_DEADLINE_MS_MIN, ACK_DEADLINE_MS_MAX),
+        ("max_deliveries", settings.max_deliveries, 0, DELIVERIES_MAX),
+        ("backoff_first_ms", settings.backoff_first_ms, 1, BACKOFF_MS_MAX),
+        ("backoff_max_ms", settings.backoff_max_ms, 1, BACKOFF_MS_MAX),
+        ("backoff_factor", settings.backoff_factor, 1, BACKOFF_FACTOR_MAX),
+        ("max_in_flight", settings.max_in_flight, 0, IN_FLIGHT_MAX),
+    ];
+    for (name, value, min, max) in ranges {
+        if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
+            return Err(invalid(format!("{name} is {value}: use {min} to {max}")));
+        }
+    }
+    if let Some(jitter) = settings.backoff_jitter.filter(|jitter| !(0.0..=1.0).contains(jitter)) {
+        return Err(invalid(format!("backoff_jitter is {jitter}: use 0 to 1")));
+    }
+    let config = Config::of(settings);
+    if config.backoff.first > config.backoff.max {
+        let first = config.backoff.first.as_millis();
+        let max = config.backoff.max.as_millis();
+        return Err(invalid(format!("backoff_first_ms is {first}: use at most backoff_max_ms, which is {max}")));
+    }
+    if let Some(order) =
+        settings.order.filter(|order| !matches!(GroupOrder::try_from(*order), Ok(GroupOrder::Keyed | GroupOrder::None)))
+    {
+        return Err(invalid(format!("order is {order}: use 1 (keyed) or 2 (none)")));
+    }
+    if settings.accept().len() > ACCEPT_BYTES_MAX {
+        return Err(invalid(format!("accept has {} bytes: use at most {ACCEPT_BYTES_MAX}", settings.accept().len())));
+    }
+    Filter::of(settings).map_err(|wrong| invalid(wrong.to_string()))?;
+    match settings.dead_letter_topic.as_deref() {
+        None | Some("") => Ok(()),
+        Some(name) if name == topic.name => Err(invalid(
+            "dead_letter_topic is the group's own topic, so parked events would be redelivered forever; use another topic",
+        )),
+        Some(name) => names::check_topic("dead-letter topic", name).map_err(invalid),
+    }
+}
+
+/// Returns the name of a group's dead-letter topic. If the default name would be too long, it is made of the group's ID.
+pub fn dead_letter_topic(topic: &str, group: &GroupRecord) -> String {
+    let named = group.settings.as_ref().and_then(|settings| settings.dead_letter_topic.clone());
+    named.filter(|name| !name.is_empty()).unwrap_or_else(|| {
+        let name = format!("{topic}.{}.parked", group.name);
+        // A topic that older releases could create keeps their limit, because its dead-letter topics may already exist.
+        let chars_max = if names::is_extended_topic(topic) { TOPIC_NAME_CHARS_MAX } else { NAME_CHARS_MAX };
+        if name.len() <= chars_max { name } else { format!("group-{}.parked", group.id) }
+    })
+}

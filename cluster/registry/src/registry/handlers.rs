@@ -1,0 +1,87 @@
+//! Handlers: the services and webhooks that groups push their events to.
+
+use weft_batch::is_webhook;
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{BindHandler, GroupRecord, HandlerRecord};
+
+use super::apply::{Answer, full, invalid};
+use super::groups::unknown_group;
+use super::limits::HANDLERS_MAX;
+use super::webhook::Webhook;
+use super::{State, names};
+
+/// The methods of `weft.v1.EventHandler`: one event at a time, and many.
+pub const HANDLE: &str = "Handle";
+/// See `HANDLE`.
+pub const HANDLE_BATCH: &str = "HandleBatch";
+
+impl State {
+    /// The groups that have a handler, by id. Costs only what it returns.
+    pub fn handled_groups(&self) -> impl Iterator<Item = (&GroupRecord, &HandlerRecord)> {
+        let groups = self.handled.iter().filter_map(|id| self.group_by_id(*id));
+        groups.filter_map(|group| Some((group, group.handler.as_ref()?)))
+    }
+
+    /// Binds a group to a handler, or with none to nobody.
+    pub(super) fn bind_handler(&mut self, command: &BindHandler) -> Answer {
+        let topic = TopicId(command.topic);
+        let group = self.group(topic, &command.group).cloned();
+        let group = group.ok_or_else(|| unknown_group(topic, &command.group))?;
+        if command.instead_of.is_some() && group.handler != command.instead_of {
+            return Ok(Outcome::Group(group));
+        }
+        if let Some(handler) = &command.handler {
+            check_handler(handler).map_err(invalid)?;
+            if group.handler.is_none() && self.handled.len() >= HANDLERS_MAX {
+                return Err(full("handlers", HANDLERS_MAX));
+            }
+        }
+        let group = GroupRecord { handler: command.handler.clone(), ..group };
+        self.put_group(group.clone());
+        Ok(Outcome::Group(group))
+    }
+
+    /// Keeps the list of groups that have a handler; `handler` is that of the group now.
+    pub(super) fn note_handler(&mut self, group: GroupId, handler: Option<&HandlerRecord>) {
+        match handler {
+            Some(_) => drop(self.handled.insert(group)),
+            None => drop(self.handled.remove(&group)),
+        }
+    }
+}
+
+/// Checks the name of a handler.
+///
+/// # Errors
+/// One sentence that says what is wrong and what would be right.
+pub fn check_handler(handler: &HandlerRecord) -> Result<(), String> {
+    if is_webhook(&handler.service) {
+        Webhook::read(&handler.service)?;
+        return match handler.method == HANDLE {
+            true => Ok(()),
+            false => Err(format!("a webhook has no method: omit {}", names::shown(&handler.method))),
+        };
+    }
+    if handler.structured {
+        let service = names::shown(&handler.service);
+        return Err(format!("structured applies only to webhooks, and {service} is a service: omit it"));
+    }
+    names::check_service("service", &handler.service).map_err(|wrong| match handler.service.contains(':') {
+        true => format!("{wrong}; a webhook begins with http:// or https://"),
+        false => wrong,
+    })?;
+    if handler.service.starts_with(names::HTTP) {
+        return Err(format!(
+            "{:?} is an HTTP service: a handler must be a gRPC service, a Thrift service or a webhook",
+            handler.service
+        ));
+    }
+    match handler.method.as_str() {
+        HANDLE | HANDLE_BATCH => Ok(()),
+        other => Err(format!(
+            "{} is not a method of weft.v1.EventHandler: use {HANDLE} or {HANDLE_BATCH}",
+            names::shown(other)
+        )),
+    }
+}

@@ -1,0 +1,128 @@
+//! Compatibility with release 1: its stored state, its log entries, and clusters in which it still runs.
+//!
+//! Release 1 knows less than all of feature level 1. It has no group settings other than the ack deadline, no dead-letter topics and
+//! no `PlanSeats`, and it assigns registry seats as a side effect of `RegisterNode`. Replicas must reach the same state from the
+//! same log, so these rules apply for as long as the registry lists such a node.
+
+use std::collections::BTreeMap;
+
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::NodeId;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{GroupRecord, NodeRecord};
+use weft_proto::v1::{Error, ErrorCode, GroupSettings};
+
+use super::State;
+use crate::group_config::Config;
+
+/// The smallest and the largest number of registry seats that release 1 keeps filled.
+const SEATS_MIN: usize = 3;
+const SEATS_MAX: usize = 5;
+
+/// Returns a group's settings from a message of any release. Release 1 writes only `ack_deadline_ms`, where 0 is the default.
+pub fn stored_group_settings(settings: Option<GroupSettings>, ack_deadline_ms: u32) -> GroupSettings {
+    let ack_deadline_ms = (ack_deadline_ms != 0).then_some(ack_deadline_ms);
+    settings.unwrap_or_else(|| GroupSettings { ack_deadline_ms, ..GroupSettings::default() })
+}
+
+/// Returns the ack deadline that applies to a group with these settings, in milliseconds.
+pub fn effective_ack_deadline_ms(settings: &GroupSettings) -> u32 {
+    u32::try_from(Config::of(settings).ack_deadline.as_millis()).unwrap_or(u32::MAX)
+}
+
+/// Fills in both forms of the ack deadline, so that every release reads the same value from the record.
+pub fn migrate_group(group: &mut GroupRecord) {
+    let settings = stored_group_settings(group.settings.take(), group.ack_deadline_ms);
+    group.ack_deadline_ms = effective_ack_deadline_ms(&settings);
+    group.settings = Some(settings);
+}
+
+/// Later versions can be limited to level 1 by `node.feature_level_max`, but they always report a start ID.
+fn runs_release_1(node: &NodeRecord) -> bool {
+    node.level_max == 1 && node.start == 0 && node.version == "0.1.0"
+}
+
+impl State {
+    /// Whether the registry lists a node that last started as release 1.
+    pub fn has_release_1_node(&self) -> bool {
+        self.level < 2 && self.nodes().any(runs_release_1)
+    }
+
+    /// Rejects a feature that release 1 lacks, if a node still runs it.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL`, with the name of such a node.
+    pub fn require_release_2(&self, feature: &str) -> Result<(), Error> {
+        self.require_release_2_of(feature, |_| true)
+    }
+
+    fn require_release_2_of(&self, feature: &str, counts: impl Fn(NodeId) -> bool) -> Result<(), Error> {
+        if self.level >= 2 {
+            return Ok(());
+        }
+        let Some(node) = self.nodes().find(|node| runs_release_1(node) && counts(NodeId(node.id))) else {
+            return Ok(());
+        };
+        let message =
+            format!("node {:?} runs release 1, which does not support {feature}; upgrade it first", node.name);
+        Err(error(ErrorCode::FeatureLevel, message))
+    }
+
+    /// Checks, before a command is proposed, that a node of release 1 would apply it as this version does. `is_up` reports whether a
+    /// node is running.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL`, with the name of such a node.
+    pub fn check_release_1_applies(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<(), Error> {
+        let exceeds_deadline = |settings: &GroupSettings| {
+            GroupSettings { ack_deadline_ms: None, ..settings.clone() } != GroupSettings::default()
+        };
+        match command {
+            Command::CreateGroup(create) if create.settings.as_ref().is_some_and(exceeds_deadline) => {
+                self.require_release_2("group settings other than the ack deadline")
+            }
+            Command::ConfigureGroup(_) => self.require_release_2("changing group settings"),
+            Command::PlanSeats(_) => self.require_release_2("changing the registry's voters"),
+            Command::RemoveNode(remove) => {
+                let target = NodeId(remove.id);
+                // Release 1 cannot remove nodes, so its retired nodes are still listed. They must not block each other's removal.
+                let target_is_old = self.node(target).is_some_and(runs_release_1);
+                self.require_release_2_of("removing another node", |node| {
+                    node != target && (is_up(node) || !target_is_old)
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Assigns seats as release 1 does: up to three, or up to the next odd number, and only if there are enough nodes. The zone with the
+    /// fewest seats goes first, then the lowest node ID.
+    pub(super) fn fill_release_1_seats(&mut self) {
+        if !self.has_release_1_node() {
+            return;
+        }
+        let seats = self.registry_seats().count();
+        let wanted = (seats | 1).clamp(SEATS_MIN, SEATS_MAX);
+        let missing = if self.nodes.len() < wanted { 0 } else { wanted.saturating_sub(seats) };
+        for _ in 0..missing {
+            let mut in_zone: BTreeMap<&str, usize> = BTreeMap::new();
+            for node in self.nodes().filter(|node| node.registry_replica_id != 0) {
+                *in_zone.entry(&node.zone).or_default() += 1;
+            }
+            let vacant = self.nodes().filter(|node| node.registry_replica_id == 0);
+            let best = vacant.min_by_key(|node| (in_zone.get(node.zone.as_str()).copied().unwrap_or(0), node.id));
+            let best = best.expect("there are more nodes than seats").clone();
+            let registry_replica_id = self.allocate_replica_id();
+            self.put_node(NodeRecord { registry_replica_id, ..best });
+        }
+        self.mark_seats_as_voters();
+    }
+
+    /// Release 1 does not record which seats vote, and never proposes `SeatsTaken`: all of its seats count as voters.
+    pub(super) fn mark_seats_as_voters(&mut self) {
+        let unmarked = self.nodes().filter(|node| node.registry_replica_id != 0 && !node.registry_votes);
+        for node in unmarked.cloned().collect::<Vec<_>>() {
+            self.put_node(NodeRecord { registry_votes: true, ..node });
+        }
+    }
+}

@@ -1,0 +1,374 @@
+//! Services and their instances.
+
+mod check;
+mod configure;
+mod declaration;
+mod policies;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    InstanceHealth, InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, ServiceRecord,
+};
+use weft_proto::v1::{Balance, Error, ErrorCode};
+
+pub use check::{HttpKey, check_put};
+pub use configure::{check_service_settings, configure_command};
+pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
+
+use super::apply::{Answer, DONE, full, not_now};
+use super::limits::{GRPC_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_SERVICE_MAX, SERVICES_MAX};
+use super::{State, names};
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+
+/// A service with the ids of its instances.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Service {
+    record: Arc<ServiceRecord>,
+    // By address.
+    instances: OrdMap<String, InstanceId>,
+}
+
+impl Service {
+    /// Its record; `grpc_services` is never empty: of a Thrift service it holds the service's own name, of an HTTP service that and
+    /// its routes.
+    pub fn record(&self) -> &ServiceRecord {
+        &self.record
+    }
+
+    /// The gRPC service names that calls may name; none of a service of another protocol.
+    pub fn grpc_services(&self) -> &[String] {
+        if names::is_grpc(&self.record.name) { &self.record.grpc_services } else { &[] }
+    }
+
+    /// Of an HTTP service: which requests it takes, as "http://shop.example/cart"; "*" is any host.
+    pub fn http_routes(&self) -> &[String] {
+        // The first is its own name.
+        if self.record.name.starts_with(names::HTTP) {
+            self.record.grpc_services.get(1..).unwrap_or_default()
+        } else {
+            &[]
+        }
+    }
+
+    /// Its instances, in the order of their addresses.
+    pub fn instances(&self) -> impl ExactSizeIterator<Item = InstanceId> {
+        self.instances.values().copied()
+    }
+
+    /// The instance at an address.
+    pub fn instance_at(&self, address: &str) -> Option<InstanceId> {
+        self.instances.get(address).copied()
+    }
+
+    /// Whether a call of a method ("Get") of a gRPC service may run more than once.
+    pub fn is_idempotent(&self, grpc_service: &str, method: &str) -> bool {
+        is_idempotent(&self.record, grpc_service, method)
+    }
+
+    /// Returns whether a method of this Thrift service is configured as oneway.
+    pub fn is_oneway(&self, method: &str) -> bool {
+        self.record.oneway_methods.iter().any(|entry| entry.split_once('/').is_some_and(|(_, name)| name == method))
+    }
+
+    /// The fields that lead to the key of a Thrift method's calls, by their ids: that of an argument, then of fields in it.
+    pub fn key_fields(&self, thrift_service: &str, method: &str) -> Option<Vec<i16>> {
+        let fields = |entry: &String| {
+            let (named, fields) = entry.split_once('=')?;
+            (named.split_once('/')? == (thrift_service, method)).then(|| check::fields(fields))?
+        };
+        self.record.call_keys.iter().find_map(fields)
+    }
+
+    /// Where requests to an HTTP service have their key: the first place that has something.
+    pub fn http_keys(&self) -> impl Iterator<Item = HttpKey<'_>> {
+        self.record.call_keys.iter().filter_map(|entry| HttpKey::of(entry.split_once('=')?.1))
+    }
+
+    /// Whether it stays when its last instance goes: something is set that a new one would not have.
+    fn has_settings(&self) -> bool {
+        let usual = matches!(self.record.balance(), Balance::Unspecified | Balance::LeastRequest);
+        let record = &self.record;
+        !usual
+            || !record.idempotent_methods.is_empty()
+            || !record.oneway_methods.is_empty()
+            || !record.call_keys.is_empty()
+            || !record.descriptors.is_empty()
+            || record.timeout_ms > 0
+            || !record.policies.is_empty()
+            || record.retained
+    }
+}
+
+/// Returns whether a service's settings mark a method as idempotent.
+fn is_idempotent(record: &ServiceRecord, grpc_service: &str, method: &str) -> bool {
+    let listed = |entry: &String| {
+        let entry = entry.strip_prefix(grpc_service).and_then(|rest| rest.strip_prefix('/'));
+        entry.is_some_and(|named| named == "*" || named == method)
+    };
+    record.idempotent_methods.iter().any(listed)
+}
+
+impl State {
+    /// A service by name. An empty namespace stands for "default".
+    pub fn service(&self, namespace: &str, name: &str) -> Option<&Service> {
+        self.services.get(names::namespace_or_default(namespace))?.get(name)
+    }
+
+    /// The service that has a gRPC service name. An empty namespace stands for "default".
+    pub fn service_of_grpc(&self, namespace: &str, grpc_service: &str) -> Option<&Service> {
+        let name = self.grpc_services.get(names::namespace_or_default(namespace))?.get(grpc_service)?;
+        self.service(namespace, name)
+    }
+
+    /// The services of a namespace, by name. An empty namespace stands for "default".
+    pub fn services(&self, namespace: &str) -> impl Iterator<Item = &Service> {
+        self.services.get(names::namespace_or_default(namespace)).into_iter().flat_map(OrdMap::values)
+    }
+
+    /// The services of all namespaces.
+    pub fn services_all(&self) -> impl Iterator<Item = &Service> {
+        self.services.values().flat_map(OrdMap::values)
+    }
+
+    /// An instance by id.
+    pub fn instance(&self, id: InstanceId) -> Option<&Arc<InstanceRecord>> {
+        self.instances.get(&id)
+    }
+
+    /// Whether an instance was there in this prefix of the log and is no more. False for one that may be too new for it.
+    pub fn instance_gone(&self, id: InstanceId) -> bool {
+        id.0 > 0 && id.0 < self.next_instance_id && !self.instances.contains_key(&id)
+    }
+
+    /// All instances, by id.
+    pub fn instances(&self) -> impl Iterator<Item = &Arc<InstanceRecord>> {
+        self.instances.values()
+    }
+
+    /// What has become of the instances since `older`: each that differs, as it was and as it is. Costs only what it
+    /// returns while the two share most of their trees.
+    pub fn instances_since<'a>(
+        &'a self,
+        older: &'a State,
+    ) -> impl Iterator<Item = (Option<&'a Arc<InstanceRecord>>, Option<&'a Arc<InstanceRecord>>)> {
+        older.instances.diff(&self.instances).map(|item| match item {
+            DiffItem::Add(_, new) => (None, Some(new)),
+            DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
+            DiffItem::Remove(_, old) => (Some(old), None),
+        })
+    }
+
+    /// The instances of a service, in the order of their addresses.
+    pub fn instances_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
+        service.instances().filter_map(|id| self.instance(id))
+    }
+
+    pub(super) fn put_instance(&mut self, command: &PutInstance) -> Answer {
+        let PutInstance { namespace, service: name, mut grpc_services, instance } = check_put(command.clone())?;
+        let mut instance = instance.expect("a checked command holds an instance");
+        if self.node(NodeId(instance.home)).is_none() {
+            return Err(not_now(format!("home node {} is not registered", NodeId(instance.home))));
+        }
+        let known = self.service(&namespace, &name).cloned();
+        let known = known.as_ref();
+        if name.starts_with(names::HTTP) && known.is_none_or(|known| known.http_routes().is_empty()) {
+            grpc_services = check::all_names(&name, &grpc_services)?;
+        }
+        self.check_free(&namespace, &name, &grpc_services)?;
+        match known.and_then(|service| service.instance_at(&instance.address)) {
+            Some(id) => instance.id = id.0,
+            None if self.instances.len() >= INSTANCES_MAX => return Err(full("instances", INSTANCES_MAX)),
+            None if known.is_some_and(|it| it.instances.len() >= INSTANCES_PER_SERVICE_MAX) => {
+                return Err(full("instances of this service", INSTANCES_PER_SERVICE_MAX));
+            }
+            None if known.is_none() && self.services_total >= SERVICES_MAX => {
+                return Err(full("services", SERVICES_MAX));
+            }
+            None => {
+                instance.id = self.next_instance_id;
+                self.next_instance_id += 1;
+            }
+        }
+        let mut record = known.map_or_else(
+            || ServiceRecord { namespace: namespace.clone(), name: name.clone(), ..Default::default() },
+            |service| service.record().clone(),
+        );
+        for grpc_service in grpc_services {
+            if !record.grpc_services.contains(&grpc_service) {
+                record.grpc_services.push(grpc_service);
+            }
+        }
+        instance.namespace = namespace;
+        instance.service = name;
+        instance.registered_ms = self.log_time.0;
+        let before = self.instance(InstanceId(instance.id)).filter(|before| before.healthy == instance.healthy);
+        instance.health_since_ms = before.map_or_else(|| self.health_changes_at(), |before| before.health_since_ms);
+        self.put_service(record);
+        self.insert_instance(instance.clone());
+        Ok(Outcome::Instance(instance))
+    }
+
+    pub(super) fn remove_instance(&mut self, command: &RemoveInstance) -> Answer {
+        let id = InstanceId(command.id);
+        let meant = |instance: &&Arc<InstanceRecord>| {
+            let home = command.home == 0 || instance.home == command.home;
+            home && (command.registered_ms == 0 || instance.registered_ms == command.registered_ms)
+        };
+        let known = self.instance(id).filter(meant).cloned();
+        let Some(instance) = known else {
+            return Err(error(
+                ErrorCode::NotFound,
+                format!("there is no instance {id}, or its home node or registration has changed"),
+            ));
+        };
+        self.instances.remove(&id);
+        let service = self.services.get_mut(&instance.namespace).and_then(|it| it.get_mut(&instance.service));
+        let service = service.expect("an instance's service is there while the instance is");
+        service.instances.remove(&instance.address);
+        self.end_service(&instance.namespace, &instance.service);
+        DONE
+    }
+
+    /// What a change of an instance's health is stamped with. Nodes of level 1 do not know the field, and would hold another
+    /// registry.
+    fn health_changes_at(&self) -> i64 {
+        if self.level >= 2 { self.log_time.0 } else { 0 }
+    }
+
+    pub(super) fn instance_health(&mut self, command: &InstanceHealth) -> Answer {
+        let now = self.health_changes_at();
+        for flip in &command.flips {
+            if let Some(instance) = self.instances.get_mut(&InstanceId(flip.id)).filter(|it| it.home == command.home) {
+                let instance = Arc::make_mut(instance);
+                if instance.healthy != flip.healthy {
+                    instance.health_since_ms = now;
+                }
+                instance.healthy = flip.healthy;
+                instance.reason = check::cut(&flip.reason);
+            }
+        }
+        DONE
+    }
+
+    pub(super) fn rehome_instances(&mut self, command: &RehomeInstances) -> Answer {
+        for rehomed in &command.rehomed {
+            if self.node(NodeId(rehomed.home)).is_none() {
+                continue;
+            }
+            if let Some(instance) = self.instances.get_mut(&InstanceId(rehomed.id)).filter(|it| it.home == command.from)
+            {
+                Arc::make_mut(instance).home = rehomed.home;
+            }
+        }
+        DONE
+    }
+
+    /// The names of an HTTP service that is to have these routes, and no others.
+    fn routes(&self, service: &ServiceRecord, routes: &[String]) -> Result<Vec<String>, Error> {
+        let names = check::routes(&service.name, routes)?;
+        self.check_holders(&service.namespace, &service.name, &names)?;
+        Ok(names)
+    }
+
+    /// Adds a service, or changes its record; its instances stay.
+    pub(super) fn put_service(&mut self, record: ServiceRecord) {
+        let grpc_services = self.grpc_services.entry(record.namespace.clone()).or_default();
+        for name in &record.grpc_services {
+            grpc_services.insert(name.clone(), record.name.clone());
+        }
+        let services = self.services.entry(record.namespace.clone()).or_default();
+        let name = record.name.clone();
+        let record = Arc::new(record);
+        match services.get_mut(&name) {
+            Some(service) => service.record = record,
+            None => {
+                services.insert(name, Service { record, instances: OrdMap::new() });
+                self.services_total += 1;
+            }
+        }
+    }
+
+    pub(super) fn insert_instance(&mut self, instance: InstanceRecord) {
+        let id = InstanceId(instance.id);
+        let service = self.services.get_mut(&instance.namespace).and_then(|it| it.get_mut(&instance.service));
+        let service = service.expect("the service is put before its instances");
+        service.instances.insert(instance.address.clone(), id);
+        self.instances.insert(id, Arc::new(instance));
+    }
+
+    /// Takes a service out that nothing is left of.
+    fn end_service(&mut self, namespace: &str, name: &str) {
+        let left = |service: &Service| {
+            !service.instances.is_empty() || service.record.declaration.is_some() || service.has_settings()
+        };
+        if !self.service(namespace, name).is_some_and(left) {
+            self.take_service(namespace, name);
+        }
+    }
+
+    fn take_service(&mut self, namespace: &str, name: &str) {
+        let Some(services) = self.services.get_mut(namespace) else { return };
+        let Some(service) = services.remove(name) else { return };
+        self.services_total -= 1;
+        if services.is_empty() {
+            self.services.remove(namespace);
+        }
+        self.forget(namespace, &service.record.grpc_services);
+    }
+
+    /// Has a service found by none of its names, until it is put again.
+    fn forget_names(&mut self, namespace: &str, name: &str) {
+        let record = self.service(namespace, name).map(|service| service.record.clone());
+        if let Some(record) = record {
+            self.forget(namespace, &record.grpc_services);
+        }
+    }
+
+    fn forget(&mut self, namespace: &str, names: &[String]) {
+        let Some(grpc_services) = self.grpc_services.get_mut(namespace) else { return };
+        for name in names {
+            grpc_services.remove(name);
+        }
+        if grpc_services.is_empty() {
+            self.grpc_services.remove(namespace);
+        }
+    }
+
+    /// Whether a service may have these names beside those that it has: none is another's, and they are not too many.
+    fn check_free(&self, namespace: &str, service: &str, grpc_services: &[String]) -> Result<(), Error> {
+        self.check_holders(namespace, service, grpc_services)?;
+        let known = self.service(namespace, service).map_or(&[][..], |known| &known.record.grpc_services);
+        let new = grpc_services.iter().filter(|name| !known.contains(name)).count();
+        if known.len() + new > GRPC_SERVICES_MAX {
+            let what = if service.starts_with(names::HTTP) { "routes" } else { "gRPC service names" };
+            return Err(full(&format!("{what} of this service"), GRPC_SERVICES_MAX));
+        }
+        Ok(())
+    }
+
+    /// Whether none of these names is another service's.
+    fn check_holders(&self, namespace: &str, service: &str, grpc_services: &[String]) -> Result<(), Error> {
+        for name in grpc_services {
+            let holder = self.service_of_grpc(namespace, name).filter(|holder| holder.record.name != service);
+            let Some(holder) = holder.map(|holder| &holder.record.name) else { continue };
+            return Err(not_now(match service.starts_with(names::HTTP) {
+                true => format!(
+                    "the route {name:?} belongs to service {holder:?}; change that service's routes first, or register as \
+             {holder:?}"
+                ),
+                false => format!(
+                    "gRPC service {name:?} belongs to service {holder:?}; deregister that first, or register as {holder:?}"
+                ),
+            }));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,99 @@
+//! Applies changes to the list of a service's policies.
+
+mod field_mask;
+mod rules;
+mod subsets;
+
+use prost::Message;
+use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
+use weft_proto::v1::{Balance, Error, ErrorCode, Policy};
+
+pub use subsets::check_subsets;
+
+use crate::policy;
+use crate::policy::{MethodPattern, POLICIES_MAX};
+use crate::registry::apply::invalid;
+use crate::registry::names::{self, shown};
+use weft_cluster_base::errors::over;
+use weft_cluster_base::ids::Millis;
+
+/// Maximum encoded size of the policies of one service.
+pub const POLICIES_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of distinct subsets of one service. Nodes sort all instances into them when the cluster view changes.
+pub const SUBSETS_MAX: usize = 32;
+
+/// Returns the service's policies after a command, validated and sorted. `record` has the command's other settings already.
+pub(super) fn updated(
+    record: &ServiceRecord,
+    command: &ConfigureService,
+    now: Option<Millis>,
+) -> Result<Vec<Policy>, Error> {
+    let mut policies = if command.set_policies { command.policies.clone() } else { record.policies.clone() };
+    for policy in &mut policies {
+        policy.fault.take_if(|fault| fault.expires_ms > 0 && now.is_some_and(|now| fault.expires_ms <= now.0));
+        if !command.set_policies && record.balance() != Balance::Owned {
+            policy.ownership = None;
+        }
+    }
+    let names = &record.grpc_services;
+    if !command.policy_fields.is_empty() {
+        let change = command.policy.clone().unwrap_or_default();
+        rules::check_method(record, &change.method)?;
+        let index = policies.iter().position(|policy| is_same_method(names, &policy.method, &change.method));
+        let index = index.unwrap_or_else(|| {
+            policies.push(Policy { method: change.method.clone(), ..Policy::default() });
+            policies.len() - 1
+        });
+        for field in &command.policy_fields {
+            field_mask::copy(&mut policies[index], &change, field)?;
+        }
+    }
+
+    for policy in &mut policies {
+        rules::check_method(record, &policy.method)?;
+        if is_same_method(names, &policy.method, "") {
+            policy.method.clear();
+        }
+    }
+    policies.retain_mut(drop_defaults);
+    policies.sort_by(|first, second| first.method.cmp(&second.method));
+    check_sizes(&policies)?;
+    for (index, policy) in policies.iter().enumerate() {
+        rules::check(record, policy, now)?;
+        if policies[..index].iter().any(|earlier| is_same_method(names, &earlier.method, &policy.method)) {
+            let method = if policy.method.is_empty() { "the whole service".to_owned() } else { shown(&policy.method) };
+            return Err(invalid(format!("method: there are two policies for {method}: merge them into one")));
+        }
+    }
+    Ok(policies)
+}
+
+/// Returns whether two values of `Policy::method` select the same calls of a service with these gRPC service names.
+pub fn is_same_method(service_names: &[String], first: &str, second: &str) -> bool {
+    let has_one_name = service_names.iter().filter(|name| names::is_grpc(name)).count() <= 1;
+    let pattern = |text| {
+        let pattern = MethodPattern::new(text);
+        MethodPattern { service: pattern.service.filter(|_| !has_one_name), ..pattern }
+    };
+    pattern(first) == pattern(second)
+}
+
+/// Removes the sections that mean the same as their absence. Returns whether any section is left.
+fn drop_defaults(policy: &mut Policy) -> bool {
+    policy.outlier_detection.take_if(|section| section.encoded_len() == 0);
+    policy.retry.take_if(|section| section.encoded_len() == 0);
+    policy.concurrency.take_if(|section| section.encoded_len() == 0);
+    policy.ownership.take_if(|section| section.encoded_len() == 0);
+    *policy != Policy { method: policy.method.clone(), ..Policy::default() }
+}
+
+fn check_sizes(policies: &[Policy]) -> Result<(), Error> {
+    let check = |limit: &str, unit: &str, size: usize, max: usize| {
+        let message = format!("policies: the service would have {size} {unit}: use at most {max}");
+        if size > max { Err(over(ErrorCode::TooLarge, limit, max as u64, message)) } else { Ok(()) }
+    };
+    let bytes = policies.iter().map(Message::encoded_len).sum();
+    check("policies_max", "policies", policies.len(), POLICIES_MAX)?;
+    check("policies_bytes_max", "bytes of policies", bytes, POLICIES_BYTES_MAX)?;
+    check("subsets_max", "subsets", policy::subsets(policies).len(), SUBSETS_MAX)
+}

@@ -1,0 +1,174 @@
+//! Handlers and filters of groups.
+
+use weft_fuzz::golden;
+use weft_proto::internal::v1::{BindHandler, HandlerRecord, ObserverSeen, ObserversSeen};
+
+use super::*;
+
+fn bind(group: &str, handler: Option<(&str, &str)>) -> Command {
+    let record = |(service, method): (&str, &str)| HandlerRecord {
+        service: service.into(),
+        method: method.into(),
+        ..HandlerRecord::default()
+    };
+    let handler = handler.map(record);
+    Command::BindHandler(BindHandler { topic: 1, group: group.into(), handler, instead_of: None })
+}
+
+/// A webhook that gets documents.
+fn webhook() -> HandlerRecord {
+    HandlerRecord { service: "https://shop.example/events".into(), method: HANDLE.into(), structured: true }
+}
+
+fn rebind(handler: Option<HandlerRecord>, instead_of: Option<HandlerRecord>) -> Command {
+    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler, instead_of })
+}
+
+fn configure(filter: &str) -> Command {
+    let settings = Some(GroupSettings { filter: Some(filter.into()), ..GroupSettings::default() });
+    Command::ConfigureGroup(ConfigureGroup { topic: 1, name: "g".into(), settings })
+}
+
+/// A cluster at level 2 with topic 1 and its groups "g" and "h".
+fn log() -> Log {
+    let mut log = Log::founded();
+    log.ok(create("orders", 4));
+    log.ok(group(1, "g"));
+    log.ok(group(1, "h"));
+    log.state.level = 2;
+    log
+}
+
+fn handled(log: &Log) -> Vec<(String, String)> {
+    let named = |(group, handler): (&GroupRecord, &HandlerRecord)| (group.name.clone(), handler.service.clone());
+    log.state.handled_groups().map(named).collect()
+}
+
+#[test]
+fn groups_are_bound_to_handlers_and_let_go() {
+    let mut log = log();
+    log.ok(bind("h", Some(("shop.Billing", HANDLE))));
+    log.ok(bind("g", Some(("shop.Billing", HANDLE_BATCH))));
+    log.ok(bind("g", Some(("shop.Stock", HANDLE))));
+    assert_eq!(handled(&log), [("g".into(), "shop.Stock".into()), ("h".into(), "shop.Billing".into())]);
+    // Other settings leave it as it is.
+    log.ok(configure("type = a"));
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state), "a snapshot has it all");
+    log.ok(bind("g", None));
+    assert_eq!(handled(&log), [("h".into(), "shop.Billing".into())]);
+    log.ok(Command::DeleteGroup(DeleteGroup { topic: 1, name: "h".into() }));
+    log.ok(bind("g", Some(("shop.Billing", HANDLE))));
+    log.ok(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "orders".into() }));
+    assert!(handled(&log).is_empty());
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+}
+
+/// A webhook that wants no more events must not take the place of the handler that came after it.
+#[test]
+fn a_binding_ends_only_if_it_is_the_one_that_is_meant() {
+    let mut log = log();
+    log.ok(rebind(Some(webhook()), None));
+    let another = HandlerRecord { structured: false, ..webhook() };
+    log.ok(rebind(None, Some(another)));
+    assert_eq!(handled(&log), [("g".into(), webhook().service)]);
+    log.ok(rebind(None, Some(webhook())));
+    assert!(handled(&log).is_empty());
+}
+
+#[test]
+fn a_group_keeps_the_format_that_it_accepts() {
+    let accepting = |accept: &str| {
+        let settings = Some(GroupSettings { accept: Some(accept.into()), ..GroupSettings::default() });
+        Command::ConfigureGroup(ConfigureGroup { topic: 1, name: "g".into(), settings })
+    };
+    assert_eq!(crate::registry::command(accepting("application/cbor")).level, 2);
+    let mut log = log();
+    log.ok(accepting("application/cbor"));
+    log.ok(configure("type = a"));
+    log.refused_with(accepting(&"a".repeat(257)), ErrorCode::InvalidArgument, "use at most 256");
+    let group = log.state.group(weft_cluster_base::ids::TopicId(1), "g").expect("it is there");
+    assert_eq!(group.settings.as_ref().map(GroupSettings::accept), Some("application/cbor"));
+}
+
+#[test]
+fn what_is_no_handler_or_no_filter_is_refused() {
+    let mut log = log();
+    let invalid = ErrorCode::InvalidArgument;
+    log.refused_with(bind("none", Some(("a", HANDLE))), ErrorCode::UnknownGroup, "no group \"none\"");
+    log.refused_with(bind("g", Some(("", HANDLE))), invalid, "the service name \"\"");
+    log.refused_with(bind("g", Some(("weft.v1.Events", HANDLE))), invalid, "reserved for Weft");
+    log.refused_with(bind("g", Some(("a", "Get"))), invalid, "use Handle or HandleBatch");
+    for service in ["127.0.0.1:9756", "ftp:"] {
+        log.refused_with(bind("g", Some((service, "fail"))), invalid, "a webhook begins with http:// or https://");
+    }
+    log.refused_with(bind("g", Some(("https://a b/", HANDLE))), invalid, "use https://host/path");
+    log.refused_with(bind("g", Some(("https://a/b", HANDLE_BATCH))), invalid, "a webhook has no method");
+    let service = HandlerRecord { service: "a".into(), ..webhook() };
+    log.refused_with(rebind(Some(service), None), invalid, "structured applies only to webhooks");
+    log.refused_with(configure("typ = a"), invalid, "invalid filter at character 1: \"typ\" is unknown");
+}
+
+#[test]
+fn named_observers_are_remembered() {
+    let mut log = log();
+    let seen = |names: &[&str]| {
+        let seen = names.iter().map(|name| ObserverSeen { topic: 1, name: (*name).into() });
+        Command::ObserversSeen(ObserversSeen { seen: seen.collect() })
+    };
+    log.ok(seen(&["board", "no good name", "alarm"]));
+    log.time += 5_000;
+    log.ok(seen(&["board"]));
+    let known = |log: &Log| {
+        let times = |it: &ObserverRecord| (it.name.clone(), it.seen_ms - it.created_ms);
+        log.state.observers_of(TopicId(1)).map(times).collect::<Vec<_>>()
+    };
+    assert_eq!(known(&log), [("alarm".into(), 0), ("board".into(), 5_000)]);
+    log.time += 1;
+    for number in 0..limits::OBSERVERS_PER_TOPIC_MAX - 1 {
+        log.ok(seen(&[&format!("n{number}")]));
+    }
+    assert_eq!(known(&log).len(), limits::OBSERVERS_PER_TOPIC_MAX);
+    assert!(known(&log).iter().all(|(name, _)| name != "alarm"), "it was away longest");
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+    log.ok(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "orders".into() }));
+    assert!(known(&log).is_empty());
+}
+
+/// A node that does not know them would hold another registry.
+#[test]
+fn clusters_of_an_older_level_take_neither() {
+    let mut log = log();
+    log.state.level = 1;
+    log.refused_with(bind("g", Some(("a", HANDLE))), ErrorCode::FeatureLevel, "level 2");
+    log.refused_with(configure("type = a"), ErrorCode::FeatureLevel, "level 2");
+}
+
+#[test]
+fn commands_of_handlers_do_not_change() {
+    let seen = Command::ObserversSeen(ObserversSeen { seen: vec![ObserverSeen { topic: 1, name: "board".into() }] });
+    let commands = [bind("g", Some(("shop.Billing", HANDLE_BATCH))), bind("g", None), configure("type = a"), seen];
+    let entries = commands.map(|command| RegistryCommand { level: 2, command: Some(command), id: 0 }.encode_to_vec());
+    golden("registry-handlers", &entries.concat());
+}
+
+#[test]
+fn commands_of_webhooks_do_not_change() {
+    let commands = [rebind(Some(webhook()), None), rebind(None, Some(webhook()))];
+    let entries = commands.map(|command| RegistryCommand { level: 2, command: Some(command), id: 0 }.encode_to_vec());
+    golden("registry-webhooks", &entries.concat());
+}
+
+#[test]
+fn fuzz_handlers_of_the_registry() {
+    let mut log = log();
+    let bound = rebind(Some(webhook()), Some(webhook()));
+    let seeds = [bind("g", Some(("shop.Billing", HANDLE))), bound, configure("type = a and header.b")];
+    let seeds = seeds.map(|command| RegistryCommand { level: 2, command: Some(command), id: 0 }.encode_to_vec());
+    weft_fuzz::run(&seeds, |input| {
+        let Ok(command) = RegistryCommand::decode(input) else { return };
+        log.index += 1;
+        let entry = RegistryEntry { log_time_ms: 1, command: Some(command) };
+        log.state.apply(LogPosition { term: 1, index: log.index }, &entry);
+        assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state), "what it writes it reads");
+    });
+}

@@ -1,0 +1,170 @@
+//! Topics.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{GroupId, PartitionId, TopicId};
+use weft_cluster_base::{hashing, retention};
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, TopicRecord};
+use weft_proto::v1::{ErrorCode, Partitioner};
+
+use super::apply::{Answer, DONE, full, invalid};
+use super::limits::{PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
+use super::{State, names};
+
+/// The highest ID that a restored topic may take, so that a restore cannot use up the IDs.
+const RESTORED_ID_MAX: u32 = u32::MAX / 2;
+/// The number of former IDs that a topic keeps.
+const FORMER_IDS_MAX: usize = 16;
+
+impl State {
+    /// The topics that have changed since `older`, in themselves, their groups or their schedules, and those that are gone. Costs only
+    /// what it returns while the two share most of their trees.
+    pub fn topics_since(&self, older: &State) -> BTreeSet<TopicId> {
+        let topics = changed(&older.topics, &self.topics).map(|topic| topic.id);
+        let groups = changed(&older.groups, &self.groups).map(|group| group.topic);
+        let schedules = changed(&older.schedules, &self.schedules).map(|schedule| schedule.topic);
+        topics.chain(groups).chain(schedules).map(TopicId).collect()
+    }
+
+    /// Whether a topic or a group has come and gone since `older`. It is in neither of the two, so `topics_since` passes it over.
+    pub fn has_forgotten_since(&self, older: &State) -> bool {
+        let mut topics = (older.next_topic_id..self.next_topic_id).map(TopicId);
+        let mut groups = (older.next_group_id..self.next_group_id).map(GroupId);
+        topics.any(|id| self.topic_gone(id)) || groups.any(|id| self.group_gone(id))
+    }
+
+    /// Returns the topic with this ID, if any, and then the topics that had it before they were restored. Scans all topics.
+    pub fn topics_known_as(&self, id: TopicId) -> impl Iterator<Item = &TopicRecord> {
+        let restored = self.topics_all().filter(move |topic| topic.former_ids.contains(&id.0));
+        self.topic_by_id(id).into_iter().chain(restored)
+    }
+
+    pub(super) fn create_topic(&mut self, command: &CreateTopic) -> Answer {
+        let namespace = names::namespace_or_default(&command.namespace);
+        names::check("namespace", namespace).map_err(invalid)?;
+        names::check_topic("topic", &command.name).map_err(invalid)?;
+        names::check_topic_sizes(command.partitions, command.event_bytes_max).map_err(invalid)?;
+        names::check_dedup_window(command.dedup_window_ms).map_err(invalid)?;
+        retention::check(&command.retention.unwrap_or_default()).map_err(invalid)?;
+        if Partitioner::try_from(command.partitioner).is_err() {
+            return Err(invalid(format!("partitioner is {}; use WEFT or MURMUR2", command.partitioner)));
+        }
+        if !command.pool.is_empty() && command.pool != POOL_DEFAULT {
+            return Err(invalid(format!("there is no pool {:?}; use {POOL_DEFAULT:?}", command.pool)));
+        }
+        if self.topic(namespace, &command.name).is_some() {
+            let message = format!("topic {namespace}/{} exists; use it, or choose another name", command.name);
+            return Err(error(ErrorCode::TopicExists, message));
+        }
+        if !command.beyond_quota {
+            self.check_quota_of_topics(namespace)?;
+        }
+        if self.topics.len() >= TOPICS_MAX {
+            return Err(full("topics", TOPICS_MAX));
+        }
+        if self.partitions_total + u64::from(command.partitions) > PARTITIONS_TOTAL_MAX {
+            return Err(full("partitions", PARTITIONS_TOTAL_MAX));
+        }
+        // File IDs start with the topic's ID, so a restored topic takes its former one if that was never assigned here.
+        let unused = command.former_ids.first().filter(|id| (self.next_topic_id..=RESTORED_ID_MAX).contains(id));
+        let id = unused.copied().unwrap_or(self.next_topic_id);
+        self.next_topic_id = id.checked_add(1).ok_or_else(|| full("topic ids", u32::MAX))?;
+        let record = TopicRecord {
+            id,
+            namespace: namespace.into(),
+            name: command.name.clone(),
+            partitions: command.partitions,
+            event_bytes_max: command.event_bytes_max,
+            pool: POOL_DEFAULT.into(),
+            created_ms: self.log_time.0,
+            dedup_window_ms: command.dedup_window_ms,
+            retention: retention::changed(None, command.retention),
+            former_ids: command.former_ids.iter().copied().filter(|it| *it != id).take(FORMER_IDS_MAX).collect(),
+            partitioner: command.partitioner,
+        };
+        self.put_topic(record.clone());
+        Ok(Outcome::Topic(record))
+    }
+
+    /// Changes what the command has. The topic's shards take it over when they see it.
+    pub(super) fn configure_topic(&mut self, command: &ConfigureTopic) -> Answer {
+        let namespace = names::namespace_or_default(&command.namespace);
+        let Some(topic) = self.topic(namespace, &command.name) else {
+            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));
+        };
+        let dedup_window_ms = command.dedup_window_ms.unwrap_or(topic.dedup_window_ms);
+        names::check_dedup_window(dedup_window_ms).map_err(invalid)?;
+        let event_bytes_max = command.event_bytes_max.unwrap_or(topic.event_bytes_max);
+        names::check_topic_sizes(topic.partitions, event_bytes_max).map_err(invalid)?;
+        if event_bytes_max < topic.event_bytes_max {
+            let now = topic.event_bytes_max;
+            return Err(invalid(format!("event_bytes_max is {now} and cannot be lowered to {event_bytes_max}")));
+        }
+        let retention = retention::changed(topic.retention, command.retention);
+        retention::check(&retention.unwrap_or_default()).map_err(invalid)?;
+        let record = TopicRecord { event_bytes_max, dedup_window_ms, retention, ..topic.clone() };
+        self.topics.insert(TopicId(record.id), Arc::new(record.clone()));
+        Ok(Outcome::Topic(record))
+    }
+
+    pub(super) fn delete_topic(&mut self, command: &DeleteTopic) -> Answer {
+        let namespace = names::namespace_or_default(&command.namespace);
+        let Some(topic) = self.topic(namespace, &command.name).cloned() else {
+            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));
+        };
+        let id = TopicId(topic.id);
+        self.topics.remove(&id);
+        if let Some(names) = self.topic_names.get_mut(namespace) {
+            names.remove(&command.name);
+            if names.is_empty() {
+                self.topic_names.remove(namespace);
+            }
+        }
+        for group in self.group_names.remove(&id).iter().flat_map(|groups| groups.values()) {
+            self.groups.remove(group);
+            self.handled.remove(group);
+        }
+        self.drop_schedules_of(id);
+        self.drop_schema(id);
+        for partition in partitions(&topic) {
+            let shard = hashing::shard_of(partition, self.shards_total);
+            if let Some(held) = self.shard_partitions.get_mut(&shard) {
+                held.remove(&partition);
+                if held.is_empty() {
+                    self.shard_partitions.remove(&shard);
+                }
+            }
+        }
+        self.forget_observers(id);
+        self.partitions_total -= u64::from(topic.partitions);
+        DONE
+    }
+
+    pub(super) fn put_topic(&mut self, topic: TopicRecord) {
+        let id = TopicId(topic.id);
+        self.topic_names.entry(topic.namespace.clone()).or_default().insert(topic.name.clone(), id);
+        for partition in partitions(&topic) {
+            let shard = hashing::shard_of(partition, self.shards_total);
+            self.shard_partitions.entry(shard).or_default().insert(partition);
+        }
+        self.partitions_total += u64::from(topic.partitions);
+        self.topics.insert(id, Arc::new(topic));
+    }
+}
+
+/// The records that are new or others, and those that are gone.
+fn changed<'a, K: Ord, V: PartialEq>(older: &'a OrdMap<K, V>, newer: &'a OrdMap<K, V>) -> impl Iterator<Item = &'a V> {
+    older.diff(newer).map(|item| match item {
+        DiffItem::Add(_, record) | DiffItem::Update { new: (_, record), .. } | DiffItem::Remove(_, record) => record,
+    })
+}
+
+fn partitions(topic: &TopicRecord) -> impl Iterator<Item = PartitionId> + use<> {
+    let id = TopicId(topic.id);
+    (0..topic.partitions).map(move |index| PartitionId { topic: id, index })
+}

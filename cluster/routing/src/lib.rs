@@ -1,0 +1,20 @@
+//! The state machines of the service mesh, and the limits that nodes share.
+//!
+//! - [`route`] picks an instance for a call, and decides on retries, circuit breakers and outlier ejection.
+//! - [`home`] tracks the leases and health of the instances that a node checks, and reassigns those of a failed node.
+//! - [`ownership`] gives each key one owning instance per epoch.
+//! - [`shared_limits`] divides a cluster-wide rate among the nodes, and [`quota`] applies it to namespaces.
+//! - [`call_stats`] counts calls and merges the nodes' statistics.
+//! - [`keepalive`] and [`connection_health`] decide when a connection is pinged or closed.
+//!
+//! Everything is synchronous and deterministic, and takes time and random numbers as arguments. `weft-mesh`, `weft-control` and
+//! `weft-listener` perform the I/O.
+
+pub mod call_stats;
+pub mod connection_health;
+pub mod home;
+pub mod keepalive;
+pub mod ownership;
+pub mod quota;
+pub mod route;
+pub mod shared_limits;

@@ -1,0 +1,92 @@
+//! Which HTTP service a request is for: by its host, then by the longest prefix of its path.
+
+use weft_cluster_registry::registry::limits::SERVICE_CHARS_MAX;
+use weft_cluster_registry::registry::{Service, State, names};
+
+/// What a route begins with, before its host.
+const NO_HOST: &str = "http://";
+
+/// The service that takes a request to `host` (with or without a port) and `path`. Routes of that host come before those of any,
+/// and of these the longest whose segments the path begins with. An empty namespace stands for "default".
+pub fn http_service<'a>(registry: &'a State, namespace: &str, host: &str, path: &str) -> Option<&'a Service> {
+    let host = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
+    // `OPTIONS *` is about the whole host.
+    let path = if path.starts_with('/') { path } else { "" };
+    let long = path.len() > SERVICE_CHARS_MAX;
+    // No route is longer.
+    let path = &path[..path.floor_char_boundary(SERVICE_CHARS_MAX)];
+    let path = if long { parent(path)? } else { path };
+    [host, names::ANY_HOST].into_iter().find_map(|host| {
+        let route = names::http_route(host, path);
+        let mut prefix = Some(&*route);
+        while let Some(it) = prefix.filter(|it| it.len() >= NO_HOST.len()) {
+            let found = registry.service_of_grpc(namespace, it);
+            if found.is_some() {
+                return found;
+            }
+            prefix = parent(it);
+        }
+        None
+    })
+}
+
+/// The path without its last segment.
+fn parent(path: &str) -> Option<&str> {
+    path.rfind('/').map(|end| &path[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::internal::v1::{NodeRecord, RegistryState, ServiceRecord};
+
+    use super::*;
+
+    #[test]
+    fn the_longest_prefix_within_the_host_wins() {
+        let services = [
+            ("http:site", "http://shop.example"),
+            ("http:cart", "http://shop.example/cart"),
+            ("http:items", "http://shop.example/cart/items"),
+            ("http:any", "http://*/cart"),
+        ];
+        let services = services.map(|(name, route)| ServiceRecord {
+            namespace: "default".into(),
+            name: name.into(),
+            grpc_services: vec![name.into(), route.into()],
+            ..Default::default()
+        });
+        let node = NodeRecord { id: 1, name: "n1".into(), registry_replica_id: 1, ..Default::default() };
+        let registry = RegistryState {
+            cluster_id: 7,
+            shards_total: 1,
+            nodes: vec![node],
+            services: services.into(),
+            ..Default::default()
+        };
+        let registry = State::from_proto(registry).expect("a good state");
+        let long = format!("/cart/{}", "x/".repeat(20_000));
+        for (host, path, wanted) in [
+            ("shop.example", "/", Some("http:site")),
+            ("SHOP.example:7400", "/about", Some("http:site")),
+            ("shop.example", "/cart", Some("http:cart")),
+            ("shop.example", "/cart/", Some("http:cart")),
+            ("shop.example", "/carts", Some("http:site")),
+            ("shop.example", "/cart/items/7", Some("http:items")),
+            ("shop.example", "/cart/itemsX", Some("http:cart")),
+            ("shop.example", &long, Some("http:cart")),
+            ("shop.example", "*", Some("http:site")),
+            ("other.example", "/cart/7", Some("http:any")),
+            ("other.example", "/", None),
+            ("[::1]:7400", "/cart", Some("http:any")),
+            ("", "/cart", Some("http:any")),
+            ("*", "/x", None),
+        ] {
+            let found = http_service(&registry, "", host, path).map(|service| &*service.record().name);
+            assert_eq!(found, wanted, "{host} {}", names::shown(path));
+        }
+        assert!(http_service(&registry, "eu", "shop.example", "/").is_none());
+    }
+}

@@ -1,0 +1,102 @@
+//! Routing: which instance a call goes to, whether a failed call may be retried, and which broker a Kafka client uses.
+//!
+//! Pure functions of the view, of what was counted, of the time and of a random number.
+
+mod balance;
+mod breaker;
+mod budget;
+mod http;
+mod kafka;
+mod latency;
+mod outlier;
+mod owner;
+mod policy_text;
+mod rate_limits;
+mod retry;
+mod share;
+mod traffic;
+
+use std::sync::Arc;
+
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::{Error, ErrorCode};
+
+pub use balance::{Candidate, choose, key_hash};
+pub use breaker::{Circuit, CircuitChange, CircuitPass};
+pub use budget::Budget;
+pub use http::http_service;
+pub use kafka::{KafkaBroker, KafkaBrokers, KafkaReplicas};
+pub use latency::{FailureRate, Latency, is_overdue};
+pub use outlier::{
+    EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits,
+};
+pub use owner::{KeyOwner, NoKeyOwner, key_owner, missing_key};
+pub use policy_text::describe_policy;
+pub use rate_limits::{policy_subject, take_rate_limits};
+pub use retry::{Failed, RetryPlan, may_retry};
+pub use share::Fault;
+pub use traffic::{Availability, RoutedCall, Subsets};
+
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::view::ClusterView;
+
+/// The service that calls of a gRPC service go to. An empty namespace stands for "default".
+///
+/// # Errors
+/// `UNKNOWN_SERVICE`.
+pub fn service<'a>(view: &'a ClusterView, namespace: &str, grpc_service: &str) -> Result<&'a Service, Error> {
+    view.registry.service_of_grpc(namespace, grpc_service).ok_or_else(|| {
+        let namespace = names::namespace_or_default(namespace);
+        let service = names::shown(grpc_service);
+        let namespace = names::shown(namespace);
+        let kind = if names::is_grpc(grpc_service) { "gRPC service" } else { "service" };
+        let message = format!("no {kind} {service} is registered in namespace {namespace}");
+        error(ErrorCode::UnknownService, message)
+    })
+}
+
+/// The instances that new calls may go to: healthy, and their home node answers. In the order of their addresses.
+pub fn callable<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
+    view.registry.instances_of(service).filter(|instance| instance.healthy && view.usable(NodeId(instance.home)))
+}
+
+/// Which of these instances calls with a key go to, where they are balanced by keys and it has room for them. `key`: its hash.
+pub fn of_key(instances: &[&Arc<InstanceRecord>], key: u64) -> Option<InstanceId> {
+    let score = |it: &InstanceRecord| balance::keyed_score(key, it.weight, key_hash(it.address.as_bytes()));
+    let scored = instances.iter().map(|instance| (InstanceId(instance.id), score(instance)));
+    scored.max_by(|first, second| first.1.total_cmp(&second.1)).map(|(id, _)| id)
+}
+
+/// `NO_INSTANCE`, with the reason why none may be called.
+pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
+    let record = service.record();
+    let reason = view.registry.instances_of(service).map(|instance| match instance.healthy {
+        false if instance.reason.is_empty() => format!("{} is not healthy", instance.address),
+        false => format!("{} is not healthy: {}", instance.address, instance.reason),
+        true => format!("{}'s home node {} is not responding", instance.address, view.name_of(NodeId(instance.home))),
+    });
+    let reason = reason.into_iter().next().unwrap_or_else(|| "none is registered".into());
+    let message = format!("service {}/{} has no instance to call: {reason}", record.namespace, record.name);
+    error(ErrorCode::NoInstance, message)
+}
+
+/// Whether a service that has no instance to call, or is not known, may have one soon: an instance passes its checks, but
+/// its home node does not answer (yet, or any more: then it will have another); or this node does not know yet who leads
+/// the registry, and its copy may be old.
+pub fn is_settling(view: &ClusterView, namespace: &str, grpc_service: &str) -> bool {
+    let service = view.registry.service_of_grpc(namespace, grpc_service);
+    let healthy = service.is_some_and(|service| view.registry.instances_of(service).any(|instance| instance.healthy));
+    healthy || view.registry_leader.is_none()
+}
+
+/// The gRPC service and the method in a path: "/shop.Cart/Get" is ("shop.Cart", "Get"). Services of other protocols have a
+/// colon in their names: they are not called so.
+pub fn method_of(path: &str) -> Option<(&str, &str)> {
+    let (service, method) = path.strip_prefix('/')?.rsplit_once('/')?;
+    (!service.is_empty() && !method.is_empty() && !service.contains(['/', ':'])).then_some((service, method))
+}
+
+#[cfg(test)]
+mod tests;
