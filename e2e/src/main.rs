@@ -119,7 +119,10 @@ enum Check {
     /// The command line against a real node, and what signals do to its processes.
     CommandLine,
     /// Installs what the other checks need beside Weft.
-    Tools,
+    Tools {
+        /// Installs only the tools of these checks.
+        checks: Vec<String>,
+    },
 }
 
 #[tokio::main]
@@ -165,6 +168,6 @@ async fn main() -> ExitCode {
         Check::Kubernetes(args) => kubernetes::run(args).await.print(),
         Check::Chart => kubernetes::chart::run().print(),
         Check::CommandLine => command_line::run().await.print(),
-        Check::Tools => tools::run().print(),
+        Check::Tools { checks } => tools::run(&checks).print(),
     }
 }

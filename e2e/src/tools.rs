@@ -6,25 +6,34 @@ use crate::kubernetes::parts;
 use crate::report::Report;
 use crate::{beside, console, frame, http, json, observe, stories};
 
-/// Installs each missing tool. One failure does not prevent the other installations.
-pub(crate) fn run() -> Report {
+/// Installs each missing tool of `checks`, or of all checks if that is empty. One failure does not prevent the other installations.
+pub(crate) fn run(checks: &[String]) -> Report {
+    let is_wanted = |name: &str| checks.is_empty() || checks.iter().any(|check| check == name);
     let mut report = frame::report("tools", None::<()>);
     let results = [
-        console::chromium(&mut report).map(drop),
-        observe::prometheus::find(&mut report).map(drop),
-        install_packages(&mut report),
+        is_wanted("console").then(|| console::chromium(&mut report).map(drop)),
+        is_wanted("observe").then(|| observe::prometheus::find(&mut report).map(drop)),
+        Some(install_packages(&mut report, is_wanted)),
     ];
-    for error in results.into_iter().filter_map(Result::err) {
+    for error in results.into_iter().flatten().filter_map(Result::err) {
         report.fail(format!("{error:#}"));
     }
     report
 }
 
-fn install_packages(report: &mut Report) -> Result<()> {
+fn install_packages(report: &mut Report, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
-    python.node_tools(&console::PACKAGES)?;
-    python.node_tools(&http::PACKAGES)?;
-    python.node_tools(&json::PACKAGES)?;
-    stories::install_packages(&python)?;
-    parts::helm(&python).map(drop)
+    python.node_tools(&[])?;
+    for (check, packages) in [("console", &console::PACKAGES[..]), ("http", &http::PACKAGES), ("json", &json::PACKAGES)] {
+        if is_wanted(check) {
+            python.node_tools(packages)?;
+        }
+    }
+    if is_wanted("stories") {
+        stories::install_packages(&python)?;
+    }
+    if is_wanted("chart") {
+        parts::helm(&python)?;
+    }
+    Ok(())
 }

@@ -46,6 +46,9 @@ struct RunArgs {
     /// A range, A..B without B.
     #[arg(long, value_parser = range)]
     seeds: Option<std::ops::Range<u64>>,
+    /// With --seeds, starts no further seed after this many minutes.
+    #[arg(long, requires = "seeds")]
+    minutes: Option<u64>,
     /// Seeds at a time.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -150,7 +153,8 @@ fn many(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
+                    let is_out_of_time = args.minutes.is_some_and(|minutes| started.elapsed().as_secs() / 60 >= minutes);
+                    if seed >= seeds.end || is_out_of_time {
                         return;
                     }
                     match child(seed, args.calm) {

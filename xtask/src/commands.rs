@@ -63,7 +63,7 @@ pub(crate) fn root() -> &'static Path {
 }
 
 /// Cargo's target directory.
-pub(crate) fn target_folder() -> PathBuf {
+pub(crate) fn target_directory() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(directory) => root().join(directory),
         None => root().join("target"),
@@ -72,5 +72,5 @@ pub(crate) fn target_folder() -> PathBuf {
 
 /// The path of an executable that was built with the dev profile.
 pub(crate) fn dev_binary(name: &str) -> PathBuf {
-    target_folder().join("debug").join(name)
+    target_directory().join("debug").join(name)
 }

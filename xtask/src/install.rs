@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::commands::{cargo_command, output, root, run, target_folder};
+use crate::commands::{cargo_command, output, root, run, target_directory};
 
 /// The size limit of the installed binary.
 const BINARY_BYTES_MAX: u64 = 80_000_000;
@@ -38,7 +38,7 @@ pub(crate) fn check() -> Result<()> {
         url: format!("file://{}", root().display()),
         commit: output("git", &["rev-parse", "HEAD"])?.trim().to_owned(),
     };
-    let target = target_folder().join("install-check");
+    let target = target_directory().join("install-check");
 
     install(&source, outside.path(), &target)?;
     build_sdk_project(&source, &outside.path().join("project"), &target)?;

@@ -23,10 +23,25 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the stages of CI: lint, unit tests, simulation, the compatibility gate and the end-to-end checks.
+    /// Run the stages of CI: lint, unit tests, the compatibility gate, and a sample of the simulation and the end-to-end checks.
     Test(stages::TestArgs),
-    /// Run the long checks: 500 seeds, injected faults, rolling upgrades, installation and release artifacts.
-    Proof(stages::ProofArgs),
+    /// Run and lint the unit tests of one crate, for example `unit broker forward::`.
+    Unit {
+        /// The crate's name, with or without `weft-`, or its directory.
+        #[arg(value_name = "CRATE")]
+        name: String,
+        /// Name filters and other arguments for the test harness.
+        #[arg(value_name = "FILTER", trailing_var_arg = true, allow_hyphen_values = true)]
+        rest: Vec<String>,
+    },
+    /// Run scripted simulator scenarios, each in its own process, for example `scenarios kafka:: --include-ignored`.
+    Scenarios {
+        /// Name filters, and optionally --include-ignored.
+        #[arg(value_name = "FILTER", trailing_var_arg = true, allow_hyphen_values = true)]
+        rest: Vec<String>,
+    },
+    /// Run the long checks that have not passed on the current code: all simulations, end-to-end checks, upgrades and artifacts.
+    Proof(stages::proof::ProofArgs),
     /// Check the repository's rules: dependencies, licences, file layout and links in the manual.
     #[command(alias = "walls")]
     Rules,
@@ -79,7 +94,9 @@ enum Command {
 fn main() -> Result<ExitCode> {
     match Args::parse().command {
         Command::Test(args) => return stages::test(&args),
-        Command::Proof(args) => return stages::proof(&args),
+        Command::Proof(args) => return stages::proof::run(&args),
+        Command::Unit { name, rest } => stages::unit(&name, &rest),
+        Command::Scenarios { rest } => stages::scenarios(&rest),
         Command::Rules => rules::check(),
         Command::Sim { rest } => tasks::sim(&rest),
         Command::E2e { rest } => tasks::e2e(&rest),

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 
-use crate::commands::{cargo, cargo_command, dev_binary, output, root, run, target_folder};
+use crate::commands::{cargo, cargo_command, dev_binary, output, root, run, target_directory};
 use crate::release;
 use crate::stages::build;
 
@@ -33,7 +33,7 @@ pub(crate) fn e2e_with_inputs(rest: &[String]) -> Result<()> {
     };
     match rest.first().context("specify a check")?.as_str() {
         // Without podman, the check itself reports what is missing.
-        "containers" if release::is_there("podman") => drop(release::image("weft:latest")?),
+        "containers" if release::is_installed("podman") => drop(release::image("weft:latest")?),
         "upgrade" if !rest.iter().any(|argument| argument.starts_with("--previous")) => {
             return upgrade_from_each(&release::previous_all()?, check);
         }
@@ -62,7 +62,7 @@ pub(crate) fn bench(rest: &[String]) -> Result<()> {
         build.extend(["--package", "weft-cli"]);
     }
     cargo(&build)?;
-    exec(Command::new(target_folder().join("release/weft-bench")).args(rest))
+    exec(Command::new(target_directory().join("release/weft-bench")).args(rest))
 }
 
 /// Runs each decoder's fuzz test for `seconds`, from a new seed. The tests are optimised, unlike those of `test`.

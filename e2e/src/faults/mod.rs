@@ -53,7 +53,6 @@ const BESIDE: &[Check] = &[
     ("old-folder", || Box::pin(old_folder::check())),
     ("small-mtu", || Box::pin(small_mtu::check())),
     ("contradiction", || Box::pin(contradiction::check())),
-    ("kubernetes-services", || Box::pin(kubernetes_services::check())),
     ("transfers", || Box::pin(transfers::check())),
     ("successor", || Box::pin(successor::check())),
     ("foreign-folder", || Box::pin(foreign_folder::check())),
@@ -79,6 +78,8 @@ const ALONE: &[Check] = &[
 const LONG: &[Check] = &[
     ("damaged-folder-all", || Box::pin(damaged_folder::check_all())),
     ("flood-long", || Box::pin(flood::check_long())),
+    // Needs a binary with the Cargo feature `kubernetes`.
+    ("kubernetes-services", || Box::pin(kubernetes_services::check())),
     ("neighbours-many", || Box::pin(neighbours::check_many())),
     ("silent-observers-many", || Box::pin(silent_observers::check_many())),
 ];

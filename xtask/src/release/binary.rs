@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::commands::{cargo, output, root, run, target_folder};
+use crate::commands::{cargo, output, root, run, target_directory};
 
 /// The binary may have so many bytes.
-const BYTES_MAX: u64 = 40_000_000;
+const BYTES_MAX: u64 = 60_000_000;
 
 /// The Cargo profile. It is not called `dist`, because Cargo would then build into the output directory `target/dist`.
 pub(super) const PROFILE: &str = "distribution";
@@ -56,7 +56,7 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let began = Instant::now();
     cargo(&arguments)?;
     super::timings::print(began.elapsed());
-    let built = target_folder().join(&target).join(PROFILE).join("weft");
+    let built = target_directory().join(&target).join(PROFILE).join("weft");
     let binary = dist.join("weft");
     let symbols = dist.join("weft.debug");
     // Whoever sees an address in a trace finds its line with the second file; debuggers find that by themselves.

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use flate2::{Compression, GzBuilder};
 
 use super::binary::Pages;
-use super::{VERSION, empty_folder};
-use crate::commands::{run, target_folder};
+use super::{VERSION, empty_directory};
+use crate::commands::{run, target_directory};
 
 /// How Debian calls this machine's processor.
 fn architecture() -> &'static str {
@@ -60,8 +60,8 @@ pub(super) fn package(weft: &[u8], pages: &Pages, root: &Path, time: u64) -> Res
 
 /// Unpacks the package of the last release with dpkg-deb, runs its program, and has systemd judge its unit.
 pub(crate) fn verify() -> Result<()> {
-    let folder = empty_folder("unpacked")?;
-    run(Command::new("dpkg-deb").arg("--extract").arg(target_folder().join("dist").join(file_name())).arg(&folder))?;
+    let folder = empty_directory("unpacked")?;
+    run(Command::new("dpkg-deb").arg("--extract").arg(target_directory().join("dist").join(file_name())).arg(&folder))?;
     let (weft, unit) = (folder.join("usr/bin/weft"), folder.join("usr/lib/systemd/system/weft.service"));
     run(Command::new(&weft).arg("--version"))?;
     // systemd looks for the unit's program, which is not installed.

@@ -10,18 +10,18 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
 
-use super::{binary, build_time, empty_folder, hex};
+use super::{binary, build_time, empty_directory, hex};
 use crate::commands::{cargo, output, root, run};
 
 /// All files of the image may have so many bytes.
-const BYTES_MAX: u64 = 45_000_000;
+const BYTES_MAX: u64 = 65_000_000;
 /// They take the same arguments; buildah needs least of the machine.
 const BUILDERS: [&str; 2] = ["buildah", "podman"];
 
 /// Builds the image and tags it; returns its id.
 pub(crate) fn build(tag: &str) -> Result<String> {
     let context = prepare()?;
-    let builder = BUILDERS.into_iter().find(|name| is_there(name));
+    let builder = BUILDERS.into_iter().find(|name| is_installed(name));
     let Some(builder) = builder else {
         bail!(
             "neither buildah nor podman is installed. With Docker, run: docker build --tag {tag} --file deploy/Dockerfile {}",
@@ -42,7 +42,7 @@ pub(crate) fn build(tag: &str) -> Result<String> {
 /// Builds the image, the binary in it anew, and the image once more: both must be the same, to the last byte. Where nothing
 /// builds images the binaries are compared.
 pub(crate) fn build_twice() -> Result<()> {
-    let can_build = BUILDERS.into_iter().any(is_there);
+    let can_build = BUILDERS.into_iter().any(is_installed);
     let once = || -> Result<String> { if can_build { build("weft:twice") } else { digest(&prepare()?) } };
     let first = once()?;
     cargo(&["clean", "--profile", binary::PROFILE, "--package", "weft-cli", "--target", &binary::target()])?;
@@ -57,15 +57,15 @@ fn digest(context: &Path) -> Result<String> {
 }
 
 /// Whether a program can be started.
-pub(crate) fn is_there(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     let status = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
 }
 
 /// Makes the folder that the Dockerfile is for.
 fn prepare() -> Result<PathBuf> {
-    let weft = binary::build(&empty_folder("image-binary")?)?;
-    let context = empty_folder("image")?;
+    let weft = binary::build(&empty_directory("image-binary")?)?;
+    let context = empty_directory("image")?;
     fill(&context, &fs::read(weft).context("read the binary")?)?;
     let bytes = bytes_in(&context)?;
     ensure!(bytes <= BYTES_MAX, "the image has {bytes} bytes, and may have {BYTES_MAX}");

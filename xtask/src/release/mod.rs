@@ -16,17 +16,17 @@ use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
 pub(crate) use deb::verify as verify_package;
-pub(crate) use image::{build as image, build_twice as image_twice, is_there};
+pub(crate) use image::{build as image, build_twice as image_twice, is_installed};
 pub(crate) use previous::{binary_of, previous_all, with_checkout};
 
-use crate::commands::{output, root, target_folder};
+use crate::commands::{output, root, target_directory};
 
 /// The version of everything in this workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Builds everything into `dist` of the target folder, and says what it is.
 pub(crate) fn release() -> Result<()> {
-    let dist = empty_folder("dist")?;
+    let dist = empty_directory("dist")?;
     let time = build_time()?;
     let weft = binary::build(&dist)?;
     let pages = binary::Pages::of(&weft, &dist)?;
@@ -42,8 +42,8 @@ pub(crate) fn release() -> Result<()> {
 }
 
 /// A folder of the target folder, with nothing in it.
-fn empty_folder(name: &str) -> Result<PathBuf> {
-    let folder = target_folder().join(name);
+fn empty_directory(name: &str) -> Result<PathBuf> {
+    let folder = target_directory().join(name);
     if folder.exists() {
         fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))?;
     }
@@ -70,7 +70,8 @@ fn write_sums(dist: &Path) -> Result<()> {
     fs::write(dist.join("SHA256SUMS"), sums).context("write the checksums")
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// Formats bytes as lowercase hexadecimal digits.
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

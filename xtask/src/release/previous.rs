@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::commands::{cargo_command, output, root, run, target_folder};
+use crate::commands::{cargo_command, output, root, run, target_directory};
 
 /// Returns the `weft` binary of every release, oldest first. Those that are not in the target directory yet are built.
 ///
@@ -20,12 +20,18 @@ pub(crate) fn previous_all() -> Result<Vec<PathBuf>> {
     }
     ensure!(!releases.is_empty(), "compat/releases is empty");
     releases.sort();
-    releases.iter().map(|(_, commit)| binary_of(commit.trim())).collect()
+    let binaries = releases.iter().map(|(_, commit)| binary_of(commit.trim())).collect::<Result<_>>()?;
+    // The releases share their dependencies until all are built.
+    let objects = target_directory().join("previous/target");
+    if objects.exists() {
+        fs::remove_dir_all(&objects).with_context(|| format!("remove {}", objects.display()))?;
+    }
+    Ok(binaries)
 }
 
 /// Returns the `weft` binary of a commit, given by its full hash.
 pub(crate) fn binary_of(commit: &str) -> Result<PathBuf> {
-    let directory = target_folder().join("previous");
+    let directory = target_directory().join("previous");
     let weft = directory.join(format!("weft-{commit}"));
     if weft.exists() {
         return Ok(weft);
@@ -38,13 +44,12 @@ pub(crate) fn binary_of(commit: &str) -> Result<PathBuf> {
         run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))
     })?;
     fs::rename(objects.join("debug/weft"), &weft).context("keep the binary")?;
-    fs::remove_dir_all(&objects).with_context(|| format!("remove {}", objects.display()))?;
     Ok(weft)
 }
 
 /// Calls `work` with a temporary checkout of a commit.
 pub(crate) fn with_checkout(commit: &str, work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let source = target_folder().join("previous/source");
+    let source = target_directory().join("previous/source");
     if source.exists() {
         fs::remove_dir_all(&source).with_context(|| format!("remove {}", source.display()))?;
     }

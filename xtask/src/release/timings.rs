@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::commands::target_folder;
+use crate::commands::target_directory;
 
 /// How many crates are named.
 const SLOWEST: usize = 10;
 
 /// Says how long the last build `took`, and which crates took longest. It was a cold one if it compiled all of them.
 pub(super) fn print(took: Duration) {
-    let path = target_folder().join("cargo-timings/cargo-timing.html");
+    let path = target_directory().join("cargo-timings/cargo-timing.html");
     // Cargo promises nothing of that page, and a release does not depend on it.
     let Some(crates) = std::fs::read_to_string(&path).ok().and_then(|page| compiled(&page)) else {
         return println!("the build took {} s; {} says what for", took.as_secs(), path.display());

@@ -42,13 +42,13 @@ pub(super) fn every_page_has_its_place(pages: &Pages, broken: &mut Vec<String>) 
 }
 
 /// Links to other sites are not looked at.
-pub(super) fn links_lead_somewhere(pages: &Pages, is_there: impl Fn(&str) -> bool, broken: &mut Vec<String>) {
+pub(super) fn links_lead_somewhere(pages: &Pages, is_installed: impl Fn(&str) -> bool, broken: &mut Vec<String>) {
     for (page, text) in pages {
         for (line, target) in links(text).into_iter().filter(|(_, target)| !target.contains(':')) {
             let (file, anchor) = target.split_once('#').unwrap_or((&target, ""));
             let path = if file.is_empty() { page.clone() } else { resolved(page, file) };
             let has_anchor = || pages.get(&path).is_some_and(|text| anchors(text).contains(anchor));
-            let why = if !is_there(&path) {
+            let why = if !is_installed(&path) {
                 "is not there"
             } else if page.starts_with(BOOK) && !path.starts_with(BOOK) {
                 "is outside of the book: name the file without a link"

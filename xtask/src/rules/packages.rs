@@ -9,8 +9,15 @@ use serde_json::Value;
 use super::output;
 use crate::commands::root;
 
+const COMMON: &str = "weft-common";
+const BASE: &str = "weft-cluster-base";
+const MEMBERSHIP: &str = "weft-cluster-membership";
+const REGISTRY: &str = "weft-cluster-registry";
+const ROUTING: &str = "weft-cluster-routing";
+
 /// The workspace crates that a low-level crate may depend on.
 const LOW_LEVEL: &[(&str, &[&str])] = &[
+    ("proto/common", &[]),
     ("proto/batch", &["weft-proto"]),
     ("proto/formats", &["weft-batch", "weft-proto"]),
     ("proto/kafka-wire", &[]),
@@ -19,20 +26,24 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("proto/thrift-wire", &[]),
     ("proto/thrift", &["weft-proto", "weft-thrift-wire"]),
     ("proto/transcode", &[]),
-    ("cluster", &["weft-batch", "weft-proto"]),
-    ("node/host", &["weft-batch", "weft-cluster"]),
-    ("node/storage", &["weft-batch", "weft-cluster", "weft-host", "weft-proto"]),
-    ("node/tls", &["weft-batch", "weft-cluster", "weft-host"]),
-    ("node/link", &["weft-cluster", "weft-host", "weft-proto", "weft-tls"]),
-    ("node/raft", &["weft-cluster", "weft-host", "weft-link", "weft-proto", "weft-storage"]),
-    ("node/console", &["weft-batch", "weft-cluster", "weft-proto"]),
-    ("sdk/rust", &["weft-batch", "weft-proto"]),
-    ("backup", &["weft-batch", "weft-proto", "weft-sdk"]),
+    ("cluster/base", &["weft-batch", COMMON, "weft-proto"]),
+    ("cluster/membership", &[BASE, COMMON, "weft-proto"]),
+    ("cluster/registry", &["weft-batch", BASE, COMMON, "weft-proto"]),
+    ("cluster/events", &["weft-batch", BASE, REGISTRY, COMMON, "weft-proto"]),
+    ("cluster/routing", &["weft-batch", BASE, REGISTRY, COMMON, "weft-proto"]),
+    ("cluster/control", &[BASE, MEMBERSHIP, REGISTRY, ROUTING, COMMON, "weft-proto"]),
+    ("node/host", &[BASE, COMMON]),
+    ("node/storage", &["weft-batch", BASE, MEMBERSHIP, COMMON, "weft-host", "weft-proto"]),
+    ("node/tls", &[BASE, COMMON, "weft-host"]),
+    ("node/link", &[BASE, MEMBERSHIP, COMMON, "weft-host", "weft-proto", "weft-tls"]),
+    ("node/raft", &[BASE, MEMBERSHIP, "weft-host", "weft-link", "weft-proto", "weft-storage"]),
+    ("node/console", &["weft-batch", BASE, "weft-cluster-control", "weft-cluster-events", REGISTRY, ROUTING, COMMON, "weft-proto"]),
+    ("sdk/rust", &["weft-batch", COMMON, "weft-proto"]),
+    ("backup", &["weft-batch", COMMON, "weft-proto", "weft-sdk"]),
 ];
 
-/// The crates that every other node crate may depend on, besides those in `proto/`.
+/// The crates that every other node crate may depend on, besides those in `proto/` and `cluster/`.
 const FOUNDATION: &[&str] = &[
-    "cluster",
     "node/host",
     "node/link",
     "node/raft",
@@ -81,14 +92,14 @@ fn allowed_dependencies(directory: &str, crates: &[String]) -> Option<Vec<String
         _ if directory.starts_with("node/") => find(NODE_LAYERS).unwrap_or_default(),
         _ => return None,
     };
-    let foundation = crates.iter().filter(|it| it.starts_with("proto") || FOUNDATION.contains(&it.as_str()));
-    let foundation = foundation.map(|it| format!("weft-{}", it.rsplit('/').next().unwrap_or(it)));
+    let foundation = crates.iter().filter(|it| ["proto", "cluster"].iter().any(|top| it.starts_with(top)) || FOUNDATION.contains(&it.as_str()));
+    let foundation = foundation.map(|it| format!("weft-{}", it.trim_start_matches("proto/").trim_start_matches("node/").replace('/', "-")));
     Some(foundation.chain(owned(layers)).collect())
 }
 
 pub(super) fn check(crates: &[String], broken: &mut Vec<String>) -> Result<()> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
-    let tree = output(&cargo, &["tree", "-p", "weft-cluster", "-e", "normal", "--prefix", "none"])?;
+    let tree = output(&cargo, &["tree", "-p", "weft-cluster-*", "-e", "normal", "--prefix", "none"])?;
     core_is_free_of_tokio(&tree, broken);
     for directory in crates {
         let manifest = fs::read_to_string(root().join(directory).join("Cargo.toml"));
@@ -107,7 +118,7 @@ pub(super) fn check(crates: &[String], broken: &mut Vec<String>) -> Result<()> {
 
 pub(super) fn core_is_free_of_tokio(tree: &str, broken: &mut Vec<String>) {
     if let Some(line) = tree.lines().find(|line| line.starts_with("tokio")) {
-        broken.push(format!("weft-cluster depends on {line}"));
+        broken.push(format!("a crate in cluster/ depends on {line}"));
     }
 }
 

@@ -11,8 +11,11 @@ use crate::commands::root;
 const UNSAFE_FILE: &str = "sim-tests/src/entropy.rs";
 /// A longer file almost always has more than one job.
 pub(super) const FILE_LINES_MAX: usize = 700;
-/// The largest node crate, without its tests. Larger crates are slow to rebuild.
+/// The largest crate in the `weft` binary, without its tests. Larger crates are slow to rebuild.
 pub(super) const CRATE_LINES_MAX: usize = 12_000;
+
+/// The directories of the crates in the `weft` binary.
+const PRODUCT: [&str; 6] = ["backup", "cli", "cluster", "node", "proto", "sdk"];
 
 /// Checks every source file, and returns how many there are.
 pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<usize> {
@@ -32,7 +35,7 @@ pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<u
         file_has_summary(source, violations);
         file_is_short(source, violations);
     }
-    for directory in crates.iter().filter(|directory| directory.starts_with("node")) {
+    for directory in crates.iter().filter(|directory| PRODUCT.iter().any(|top| directory.starts_with(top))) {
         crate_is_small(directory, &sources, violations);
     }
     Ok(sources.len())
@@ -85,7 +88,7 @@ pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<St
 
 /// Workspace builds enable the `testing` feature and the product does not, so the compiler alone would not notice such a use in CI.
 pub(super) fn fixtures_stay_in_tests(source: &Source, violations: &mut Vec<String>) {
-    if !source.path.starts_with("node/") && !source.path.starts_with("cli/") {
+    if !["node/", "cli/", "cluster/"].iter().any(|top| source.path.starts_with(top)) {
         return;
     }
     for (index, line) in source.production_lines().iter().enumerate() {

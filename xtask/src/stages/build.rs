@@ -1,7 +1,8 @@
-//! The one build that all stages share, and the stages that use its results: lint and tests.
+//! The one set of build artifacts that all commands share, and the stages that use it: lint and tests.
 //!
-//! Every Cargo command here selects the whole workspace and uses `.ci/rustc-wrapper`, so no library is compiled twice.
-//! The wrapper compiles tests with Clippy. The lint stage therefore only has to read the build's diagnostics.
+//! Cargo resolves features from the selected packages, so different selections would recompile libraries. Every command here selects
+//! either the whole workspace or [`FEATURES_PACKAGE`], which enables the same features. All of them use `.ci/rustc-wrapper`, which
+//! compiles tests with Clippy. The lint stage therefore only has to read the build's diagnostics.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +12,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::commands::{cargo_command, root, run, target_folder};
+use super::scenarios;
+use crate::commands::{cargo_command, root, run, target_directory};
+
+/// A package without code, whose dev-dependencies enable every feature of the workspace build.
+pub(super) const FEATURES_PACKAGE: &str = "workspace-features";
 
 /// Which test executables of a package to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,43 +29,68 @@ pub(super) enum TestKind {
 /// Builds all executables.
 pub(crate) fn binaries() -> Result<()> {
     // --examples enables the features of dev-dependencies. Without them, the tests would rebuild many libraries.
-    build(&["--bins", "--examples"]).map(drop)
+    cargo_build(&["--workspace", "--bins", "--examples"]).map(drop)
 }
 
-/// Builds all test executables, and saves Cargo's messages for `lint` and `run_tests`.
-pub(super) fn tests() -> Result<()> {
-    let messages = build(&["--all-targets"])?;
-    fs::write(messages_file(), messages).context("save Cargo's messages")
+/// Builds the test executables of `packages`, and only the libraries that those link.
+pub(super) fn tests(packages: &[String]) -> Result<TestBuild> {
+    cargo_build(&[&selection(packages)[..], &["--tests"]].concat())
 }
 
-/// Fails if the compiler or Clippy reported a warning. Cargo repeats the diagnostics of crates that were up to date.
-pub(super) fn lint() -> Result<()> {
-    let warnings = diagnostics(&saved_messages()?, "warning");
-    warnings.iter().for_each(|warning| eprint!("{warning}"));
-    ensure!(warnings.is_empty(), "warnings: {}", warnings.len());
-    Ok(())
+/// Builds the test executables and examples of `packages`, and saves the result for later stages.
+pub(super) fn tests_for_stages(packages: &[String]) -> Result<()> {
+    let build = cargo_build(&[&selection(packages)[..], &["--tests", "--examples"]].concat())?;
+    fs::write(messages_file(), build.messages).context("save Cargo's messages")
 }
 
-/// Runs the examples in documentation comments.
-pub(super) fn doc_tests() -> Result<()> {
-    // The comments of the generated OpenTelemetry code contain examples in other languages.
-    run(&mut wrapped_cargo(&[
-        "test",
-        "--locked",
-        "--workspace",
-        "--doc",
-        "--no-fail-fast",
-        "--",
-        "--skip",
-        "opentelemetry",
-    ]))
+/// Runs the examples in the documentation comments of `packages`.
+pub(super) fn doc_tests(packages: &[String]) -> Result<()> {
+    run(wrapped_cargo(&["test", "--locked", "--doc", "--no-fail-fast"]).args(selection(packages)))
 }
 
-/// Returns the test executables of the package in `directory`.
-pub(super) fn built_tests(directory: &Path, kind: TestKind) -> Result<BTreeSet<PathBuf>> {
-    let executables = test_executables(&saved_messages()?, &root().join(directory).join("Cargo.toml"), kind);
-    ensure!(!executables.is_empty(), "the build produced no test executable for {}", directory.display());
-    Ok(executables)
+/// The result of building tests.
+pub(super) struct TestBuild {
+    /// Cargo's JSON messages.
+    messages: String,
+}
+
+impl TestBuild {
+    /// Loads the result of [`tests_for_stages`].
+    pub(super) fn saved() -> Result<TestBuild> {
+        let messages = fs::read_to_string(messages_file()).context("read the messages of the stage \"build tests\"")?;
+        Ok(TestBuild { messages })
+    }
+
+    /// Fails if the compiler or Clippy reported a warning. Cargo repeats the diagnostics of crates that were up to date.
+    pub(super) fn lint(&self) -> Result<()> {
+        let warnings = diagnostics(&self.messages, "warning");
+        warnings.iter().for_each(|warning| eprint!("{warning}"));
+        ensure!(warnings.is_empty(), "warnings: {}", warnings.len());
+        Ok(())
+    }
+
+    /// Returns the test executables of the package in `directory`.
+    pub(super) fn executables(&self, directory: &Path, kind: TestKind) -> Result<BTreeSet<PathBuf>> {
+        let executables = test_executables(&self.messages, &root().join(directory).join("Cargo.toml"), kind);
+        ensure!(!executables.is_empty(), "the build produced no test executable for {}", directory.display());
+        Ok(executables)
+    }
+
+    /// Runs the tests of the package in `directory`, with `args` for the test harness. Fails if `args` select no test.
+    pub(super) fn run(&self, directory: &Path, kind: TestKind, args: &[String]) -> Result<()> {
+        let mut selected = 0;
+        let mut failed = 0;
+        for executable in self.executables(directory, kind)? {
+            selected += scenarios::list(test_command(&executable, directory).args(args))?.len();
+            if let Err(error) = run(test_command(&executable, directory).args(args)) {
+                eprintln!("{error:#}");
+                failed += 1;
+            }
+        }
+        ensure!(failed == 0, "failed test executables: {failed}");
+        ensure!(selected > 0 || args.is_empty(), "no test in {} matches {args:?}", directory.display());
+        Ok(())
+    }
 }
 
 /// Returns a command that runs a test executable of the package in `directory`, as `cargo test` would.
@@ -71,17 +101,8 @@ pub(super) fn test_command(executable: &Path, directory: &Path) -> Command {
     command
 }
 
-/// Runs the test executables of the package in `directory`.
-pub(super) fn run_tests(directory: &Path, kind: TestKind) -> Result<()> {
-    let mut failed = 0;
-    for executable in built_tests(directory, kind)? {
-        if let Err(error) = run(&mut test_command(&executable, directory)) {
-            eprintln!("{error:#}");
-            failed += 1;
-        }
-    }
-    ensure!(failed == 0, "failed test executables: {failed}");
-    Ok(())
+fn selection(packages: &[String]) -> Vec<&str> {
+    packages.iter().map(String::as_str).chain([FEATURES_PACKAGE]).flat_map(|name| ["--package", name]).collect()
 }
 
 fn wrapped_cargo(args: &[&str]) -> Command {
@@ -95,25 +116,20 @@ fn wrapped_cargo(args: &[&str]) -> Command {
     command
 }
 
-/// Builds the targets and returns Cargo's JSON messages.
-fn build(targets: &[&str]) -> Result<String> {
-    let mut command =
-        wrapped_cargo(&["build", "--locked", "--workspace", "--keep-going", "--timings", "--message-format=json"]);
-    let output = command.args(targets).stderr(Stdio::inherit()).output().context("start cargo")?;
+/// Runs `cargo build` with these packages and targets.
+pub(super) fn cargo_build(selection: &[&str]) -> Result<TestBuild> {
+    let mut command = wrapped_cargo(&["build", "--locked", "--keep-going", "--timings", "--message-format=json"]);
+    let output = command.args(selection).stderr(Stdio::inherit()).output().context("start cargo")?;
     let messages = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
         diagnostics(&messages, "error").iter().for_each(|error| eprint!("{error}"));
         bail!("cargo build failed with {}", output.status);
     }
-    Ok(messages)
+    Ok(TestBuild { messages })
 }
 
 fn messages_file() -> PathBuf {
-    target_folder().join("build-messages.jsonl")
-}
-
-fn saved_messages() -> Result<String> {
-    fs::read_to_string(messages_file()).context("read the messages of the stage \"build tests\"")
+    target_directory().join("build-messages.jsonl")
 }
 
 fn parse(messages: &str, reason: &'static str) -> impl Iterator<Item = Value> {

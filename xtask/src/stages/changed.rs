@@ -1,6 +1,6 @@
-//! `cargo xtask test --changed`: maps changed files to the tests and checks that they can affect.
+//! The scope of `cargo xtask test`: either the fixed sample, or the tests and checks that some changed files can affect.
 //!
-//! Cargo's dependency graph decides, refined by two tables. A file that neither covers selects everything.
+//! Cargo's dependency graph selects the unit tests, and the table in `areas.rs` selects the slow checks.
 
 #[cfg(test)]
 mod tests;
@@ -11,73 +11,27 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::areas::{ALL, Area, KUBERNETES, SAMPLE, area_of};
+use super::e2e_checks::CHECKS;
+use super::scenarios;
 use super::workspace::{Package, Workspace};
 use crate::commands::{output, root};
-
-/// The packages whose executables the checks run.
-const END_TO_END_PACKAGES: [&str; 4] = ["weft-cli", "weft-e2e", "hello", "quickstart"];
-pub(super) const SIMULATOR_PACKAGE: &str = "weft-sim";
-
-/// Packages that only some scenarios and checks exercise: name, modules of `sim-tests/tests/sim`, end-to-end checks.
-const NARROW_PACKAGES: [(&str, &[&str], &[&str]); 6] = [
-    ("weft-frontend-grpc", &["calls", "services"], &["grpc", "json", "behaviour", "mesh"]),
-    ("weft-frontend-http", &["http", "sockets", "uploads"], &["http", "web", "json", "behaviour"]),
-    ("weft-frontend-kafka", &["kafka"], &["kafka", "behaviour", "access"]),
-    ("weft-frontend-thrift", &["thrift"], &["thrift", "behaviour", "mesh"]),
-    ("weft-console", &[], &["console", "access"]),
-    ("weft-backup", &[], &["backup", "backup-round-trip", "backup-s3", "kafka"]),
-];
-
-/// Paths outside all packages: path, whether unit tests read it, end-to-end checks that use it.
-const DATA_PATHS: [(&str, bool, &[&str]); 11] = [
-    ("docs", true, &["command-line"]),
-    ("README.md", true, &["command-line", "sdk"]),
-    ("deploy", true, &["chart", "observe", "command-line"]),
-    ("examples", true, &["stories", "flights", "sdk"]),
-    ("sdk", false, &["sdk"]),
-    // The stages "rules" and "workflows" check these, and always run.
-    (".github", false, &[]),
-    ("CHANGELOG.md", false, &[]),
-    ("CONTRIBUTING.md", false, &[]),
-    ("LICENSE", false, &[]),
-    ("SECURITY.md", false, &[]),
-    ("deny.toml", false, &[]),
-];
-
-/// Either all members of a set, or the named ones.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Subset {
-    pub(super) all: bool,
-    pub(super) names: BTreeSet<String>,
-}
-
-impl Subset {
-    fn all() -> Subset {
-        Subset { all: true, names: BTreeSet::new() }
-    }
-
-    fn add(&mut self, names: &[&str]) {
-        self.names.extend(names.iter().map(|name| (*name).to_owned()));
-    }
-
-    pub(super) fn contains(&self, name: &str) -> bool {
-        self.all || self.names.contains(name)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        !self.all && self.names.is_empty()
-    }
-}
 
 /// The tests and checks to run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
     /// The packages whose tests run.
-    pub(super) packages: Subset,
-    /// The modules of simulator scenarios. The random seeds run only if all do.
-    pub(super) scenarios: Subset,
-    /// The end-to-end checks.
-    pub(super) checks: Subset,
+    pub(super) packages: BTreeSet<String>,
+    /// The modules of simulator scenarios.
+    pub(super) scenarios: BTreeSet<String>,
+    /// Whether a few random seeds run.
+    pub(super) seeds: bool,
+    /// The end-to-end checks, as arguments for `weft-e2e`, in the order of their priority.
+    pub(super) checks: Vec<&'static str>,
+    /// The pages of the manual whose commands run, without `docs/` and `.md`.
+    pub(super) pages: BTreeSet<String>,
+    /// The SDKs whose linters and tests run.
+    pub(super) sdks: BTreeSet<&'static str>,
     /// Whether the compatibility gate runs.
     pub(super) compatibility: bool,
     /// Whether the instruction counts are checked.
@@ -85,34 +39,85 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn everything() -> Scope {
-        Scope {
-            packages: Subset::all(),
-            scenarios: Subset::all(),
-            checks: Subset::all(),
-            compatibility: true,
-            instructions: true,
-        }
+    /// The scope of CI.
+    pub(super) fn sample(workspace: &Workspace) -> Result<Scope> {
+        let mut scope = Scope::default();
+        scope.add_sample(workspace)?;
+        Ok(scope)
     }
 
     /// The scope of changes to `paths`, which are relative to the workspace root.
-    pub(super) fn of_changes(workspace: &Workspace, paths: &[String]) -> Scope {
+    pub(super) fn of_changes(workspace: &Workspace, paths: &[String]) -> Result<Scope> {
         let mut scope = Scope::default();
         for path in paths {
-            let data = DATA_PATHS.iter().find(|(prefix, ..)| Path::new(path).starts_with(prefix));
-            match (workspace.owner(path), data) {
+            let Some((area, _)) = area_of(path) else {
+                scope.add_sample(workspace)?;
+                continue;
+            };
+            if !scope.add_test_module(path)? {
+                scope.add_area(area)?;
+            }
+            match workspace.owner(path) {
                 // A patched dependency is linked through a third-party crate, which the graph does not include.
-                (Some(package), _) if !package.directory.starts_with("stand-ins") => {
-                    scope.add_package(workspace, package)
-                }
-                (None, Some((_, read_by_tests, checks))) => {
-                    scope.packages.all |= read_by_tests;
-                    scope.checks.add(checks);
-                }
-                _ => return Scope::everything(),
+                Some(package) if package.directory.starts_with("stand-ins") => scope.add_sample(workspace)?,
+                Some(package) => scope.add_package(workspace, package),
+                None => scope.pages.extend(page_with_commands(path)),
             }
         }
-        scope
+        // A whole check covers its parts, and `command-line` covers every page.
+        let selected = scope.checks.clone();
+        scope.checks.retain(|check| check.split_once(' ').is_none_or(|(whole, _)| !selected.contains(&whole)));
+        scope.pages.retain(|_| !selected.contains(&"command-line"));
+        Ok(scope)
+    }
+
+    fn add_sample(&mut self, workspace: &Workspace) -> Result<()> {
+        self.packages.extend(workspace.packages.iter().map(|package| package.name.clone()));
+        self.compatibility = true;
+        self.instructions = true;
+        self.add_area(&SAMPLE)
+    }
+
+    fn add_area(&mut self, area: &Area) -> Result<()> {
+        match area.scenarios {
+            ALL => self.scenarios.extend(scenarios::modules()?),
+            modules => self.scenarios.extend(modules.split_whitespace().map(str::to_owned)),
+        }
+        match area.checks {
+            [ALL] => self.add_checks(CHECKS.iter().map(|check| check.args)),
+            checks => self.add_checks(checks.iter().copied()),
+        }
+        self.seeds |= area.seeds;
+        self.sdks.extend(area.sdks);
+        self.packages.extend(area.readers.iter().map(|name| (*name).to_owned()));
+        Ok(())
+    }
+
+    fn add_checks(&mut self, checks: impl IntoIterator<Item = &'static str>) {
+        for check in checks {
+            if !self.checks.contains(&check) {
+                self.checks.push(check);
+            }
+        }
+    }
+
+    /// If `path` is in the module of a scenario or an end-to-end check, selects that one and returns true.
+    fn add_test_module(&mut self, path: &str) -> Result<bool> {
+        let module_in = |directory| Some(Path::new(path).strip_prefix(directory).ok()?.iter().next()?.to_str()?.trim_end_matches(".rs"));
+        if let Some(module) = module_in(scenarios::DIRECTORY)
+            && scenarios::modules()?.contains(module)
+        {
+            self.scenarios.insert(module.to_owned());
+            return Ok(true);
+        }
+        if path == "e2e/src/faults/kubernetes_services.rs" {
+            self.add_checks([KUBERNETES]);
+            return Ok(true);
+        }
+        let module = module_in("e2e/src");
+        let checks: Vec<_> = CHECKS.iter().filter(|check| Some(check.module) == module).map(|check| check.args).collect();
+        self.add_checks(checks.iter().copied());
+        Ok(!checks.is_empty())
     }
 
     fn add_package(&mut self, workspace: &Workspace, changed: &Package) {
@@ -120,30 +125,35 @@ impl Scope {
         for package in &workspace.packages {
             let tests_use_it = package.dev_dependencies.iter().any(|name| rebuilt.contains(name.as_str()));
             if rebuilt.contains(package.name.as_str()) || tests_use_it {
-                self.packages.add(&[&package.name]);
+                self.packages.insert(package.name.clone());
             }
-        }
-        if let Some((_, scenarios, checks)) = NARROW_PACKAGES.iter().find(|(name, ..)| *name == changed.name) {
-            self.scenarios.add(scenarios);
-            self.checks.add(checks);
-        } else {
-            self.scenarios.all |= rebuilt.contains(SIMULATOR_PACKAGE);
-            self.checks.all |= END_TO_END_PACKAGES.iter().any(|name| rebuilt.contains(name));
         }
         self.compatibility |= rebuilt.contains("weft-cli") || rebuilt.contains("weft-compat");
         self.instructions |= rebuilt.contains("weft-bench");
     }
 }
 
-/// The files that differ from the commit `since`, including uncommitted and untracked ones.
+/// Returns the name of the manual's page at `path`, if it has a block of shell commands.
+fn page_with_commands(path: &str) -> Option<String> {
+    let name = path.strip_prefix("docs/")?.strip_suffix(".md")?;
+    let text = std::fs::read_to_string(root().join(path)).ok()?;
+    text.lines().any(|line| ["```sh", "```bash", "```console"].contains(&line.trim())).then(|| name.to_owned())
+}
+
+/// The files that `--changed` considers: those that differ from the commit `since`, or from the default base.
 pub(super) fn paths(since: Option<&str>) -> Result<Vec<String>> {
     let base = since.map_or_else(default_base, |commit| Some(commit.to_owned()));
     let base = base.context("there is no earlier commit to compare with; pass --since")?;
-    let modified = output("git", &["diff", "--name-only", "--no-renames", "-z", &base, "--"])?;
-    let untracked = output("git", &["ls-files", "--others", "--exclude-standard", "-z"])?;
-    let paths: Vec<String> = (modified + &untracked).split_terminator('\0').map(str::to_owned).collect();
+    let paths = paths_since(&base)?;
     println!("files changed since {base}: {}", paths.len());
     Ok(paths)
+}
+
+/// The files that differ from `commit`, including untracked ones.
+pub(super) fn paths_since(commit: &str) -> Result<Vec<String>> {
+    let modified = output("git", &["diff", "--name-only", "--no-renames", "-z", commit, "--"])?;
+    let untracked = output("git", &["ls-files", "--others", "--exclude-standard", "-z"])?;
+    Ok((modified + &untracked).split_terminator('\0').map(str::to_owned).collect())
 }
 
 fn default_base() -> Option<String> {

@@ -30,11 +30,11 @@ pub(super) struct RunningStage<'a> {
 
 impl<'a> RunningStage<'a> {
     pub(super) fn start(stage: &'a Stage, log_directory: &Path) -> Result<RunningStage<'a>> {
-        let log = log_directory.join(format!("{}.log", stage.name.replace(' ', "-")));
+        let log = log_directory.join(format!("{}.log", stage.name.replace([' ', '/'], "-")));
         let file = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         let mut command = Command::new("nice");
         command.args(["-n", if stage.load == Load::Background { "19" } else { "0" }]);
-        command.arg(&stage.program).args(&stage.args).envs(stage.variables.iter().copied()).current_dir(root());
+        command.arg(&stage.program).args(&stage.args).envs(stage.variables.iter().cloned()).current_dir(root());
         remove_package_variables(&mut command);
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let process = command.spawn().with_context(|| format!("start {}", stage.program.display()))?;
@@ -65,6 +65,11 @@ impl<'a> RunningStage<'a> {
             cpu_time: status.map_or(Duration::ZERO, |status| status.cpu_time),
             output,
         }))
+    }
+
+    /// Stops the stage because the run's time limit has passed.
+    pub(super) fn postpone(self) -> StageResult {
+        StageResult { elapsed: self.started.elapsed(), ..StageResult::not_run(&self.stage.name, Outcome::Postponed) }
     }
 
     /// Kills the stage's process and all its descendants.

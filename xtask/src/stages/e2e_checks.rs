@@ -4,32 +4,50 @@ use super::stage::Load::{self, Exclusive, Heavy, Light};
 
 /// One invocation of `weft-e2e`.
 pub(super) struct Check {
-    pub(super) name: &'static str,
+    /// The subcommand and its options, separated by spaces.
+    pub(super) args: &'static str,
+    /// The module in `e2e/src` that implements the check.
+    pub(super) module: &'static str,
     pub(super) load: Load,
-    pub(super) args: &'static [&'static str],
-    /// Additional arguments that shorten the check in `cargo xtask test`.
-    pub(super) short_args: &'static [&'static str],
-    /// Whether `cargo xtask test` leaves the check out, to stay within its time limit.
-    pub(super) proof_only: bool,
+    /// The files and directories outside all crates that the check reads.
+    pub(super) reads: &'static [&'static str],
     /// Values of `--break`, each with a part of the failure message that it must cause.
     pub(super) faults: &'static [(&'static str, &'static str)],
 }
 
 impl Check {
-    /// A check that is named after its subcommand, the first of `args`.
-    const fn new(args: &'static [&'static str], load: Load, faults: &'static [(&'static str, &'static str)]) -> Check {
-        Check { name: args[0], load, args, short_args: &[], proof_only: false, faults }
+    /// A check whose module is named after its subcommand.
+    const fn new(args: &'static str, load: Load, faults: &'static [(&'static str, &'static str)]) -> Check {
+        Check { args, module: args, load, reads: &[], faults }
     }
+
+    const fn in_module(self, module: &'static str) -> Check {
+        Check { module, ..self }
+    }
+
+    const fn reading(self, reads: &'static [&'static str]) -> Check {
+        Check { reads, ..self }
+    }
+}
+
+/// Returns the load of an invocation of `weft-e2e`, which may run only a part of a check.
+pub(super) fn load_of(args: &str) -> Option<Load> {
+    let exact = CHECKS.iter().find(|check| check.args == args);
+    exact.or_else(|| CHECKS.iter().find(|check| subcommand(check.args) == subcommand(args))).map(|check| check.load)
+}
+
+/// Returns the first word of the arguments for `weft-e2e`.
+pub(super) fn subcommand(args: &str) -> &str {
+    args.split_once(' ').map_or(args, |(first, _)| first)
 }
 
 const RAN_TWICE: &str = "ran 2 times";
 const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
-/// The checks of `test` and `proof`. Long ones come first, so that short ones fill the gaps at the end.
+/// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
 pub(super) const CHECKS: [Check; 27] = [
-    Check::new(
-        &["stories"],
+    Check::new("stories",
         Light,
         &[
             ("hello", "hello: a guarantee does not hold"),
@@ -42,11 +60,10 @@ pub(super) const CHECKS: [Check; 27] = [
             ("ticker", "ticker: a guarantee does not hold"),
             ("capacity", "capacity: a guarantee does not hold"),
         ],
-    ),
-    Check::new(&["command-line"], Light, &[]),
-    Check { args: &["faults", "--group", "concurrent"], ..Check::new(&["faults"], Heavy, &[]) },
-    Check::new(
-        &["work"],
+    ).reading(&["examples"]),
+    Check::new("command-line", Light, &[]).in_module("command_line").reading(&["docs", "deploy"]),
+    Check::new("faults --group concurrent", Heavy, &[]).in_module("faults"),
+    Check::new("work",
         Heavy,
         &[
             ("handle", "all that was given up is in the dead-letter topic"),
@@ -63,11 +80,7 @@ pub(super) const CHECKS: [Check; 27] = [
             ("compress", "on the disks"),
         ],
     ),
-    // The simulator covers key ownership in `test`.
-    Check {
-        short_args: &["--only", "failures,canary,rate-limits,routing"],
-        ..Check::new(
-            &["mesh"],
+    Check::new("mesh",
             Heavy,
             &[
                 ("ejection", "of the calls failed with a broken instance"),
@@ -75,10 +88,8 @@ pub(super) const CHECKS: [Check; 27] = [
                 ("limit", "the rate limit does not hold"),
                 ("hedge", "waited for the slow instance"),
             ],
-        )
-    },
-    Check::new(
-        &["kafka"],
+        ),
+    Check::new("kafka",
         Heavy,
         &[
             ("commit", "did not receive exactly the records"),
@@ -89,12 +100,11 @@ pub(super) const CHECKS: [Check; 27] = [
             ("rebalance", "the group rebalanced"),
         ],
     ),
-    Check::new(&["access"], Light, &[("open", "a publish of nobody: None")]),
-    Check::new(&["observe"], Light, &[("silent", "there is no span")]),
-    Check::new(&["full"], Light, &[("stay", "no disk is full")]),
-    Check::new(&["tls"], Light, &[("authority", "CERTIFICATE_VERIFY_FAILED")]),
-    Check::new(
-        &["http"],
+    Check::new("access", Light, &[("open", "a publish of nobody: None")]),
+    Check::new("observe", Light, &[("silent", "there is no span")]).reading(&["deploy"]),
+    Check::new("full", Light, &[("stay", "no disk is full")]),
+    Check::new("tls", Light, &[("authority", "CERTIFICATE_VERIFY_FAILED")]),
+    Check::new("http",
         Light,
         &[
             ("data", "case JavaScript's SDK publishes"),
@@ -102,10 +112,9 @@ pub(super) const CHECKS: [Check; 27] = [
             ("webhook", "case a webhook gets_again_what_it_refuses"),
         ],
     ),
-    Check::new(&["behaviour"], Light, &[("id", "receipt of a retry"), ("crash", "still redelivered")]),
-    Check::new(&["chart"], Light, &[]),
-    Check::new(
-        &["console"],
+    Check::new("behaviour", Light, &[("id", "receipt of a retry"), ("crash", "still redelivered")]),
+    Check::new("chart", Light, &[]).in_module("kubernetes").reading(&["deploy", "docs/deploy/kubernetes.md"]),
+    Check::new("console",
         Heavy,
         &[
             ("live", "case an event is published and seen"),
@@ -113,10 +122,9 @@ pub(super) const CHECKS: [Check; 27] = [
             ("label", "wide, light: accessibility"),
         ],
     ),
-    Check { proof_only: true, ..Check::new(&["grow"], Heavy, &[("abrupt", CALLS_FAILED)]) },
-    Check::new(&["drain"], Heavy, &[("abrupt", CALLS_FAILED)]),
-    Check::new(
-        &["thrift"],
+    Check::new("grow", Heavy, &[("abrupt", CALLS_FAILED)]),
+    Check::new("drain", Heavy, &[("abrupt", CALLS_FAILED)]),
+    Check::new("thrift",
         Heavy,
         &[
             ("twice", RAN_TWICE),
@@ -127,41 +135,32 @@ pub(super) const CHECKS: [Check; 27] = [
             ("api", "case api consumes"),
         ],
     ),
-    // With a third of the rows, both nodes are still killed under load.
-    Check {
-        short_args: &["--rows", "120000"],
-        ..Check::new(
-            &["flights"],
+    Check::new("flights",
             Heavy,
             &[("drop", WRONG_ROW_COUNT), ("swap", "of the same key"), ("duplicate", WRONG_ROW_COUNT)],
-        )
-    },
-    Check::new(&["backup"], Heavy, &[("flip", "weft backup verify")]),
-    Check {
-        short_args: &["--seeds", "2"],
-        ..Check::new(&["backup-round-trip"], Heavy, &[("retention", "settings: was ")])
-    },
-    Check::new(&["backup-s3"], Light, &[]),
-    Check::new(&["retention"], Heavy, &[("keep", "each partition holds no more than it may")]),
-    Check::new(&["grpc"], Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
-    Check::new(&["web"], Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),
-    Check::new(&["json"], Light, &[("data", "case unary_call")]),
-    Check::new(
-        &["sdk"],
+        ).reading(&["examples/flights"]),
+    Check::new("backup", Heavy, &[("flip", "weft backup verify")]),
+    Check::new("backup-round-trip", Heavy, &[("retention", "settings: was ")]).in_module("backup"),
+    Check::new("backup-s3", Light, &[]).in_module("backup"),
+    Check::new("retention", Heavy, &[("keep", "each partition holds no more than it may")]),
+    Check::new("grpc", Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
+    Check::new("web", Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),
+    Check::new("json", Light, &[("data", "case unary_call")]),
+    Check::new("sdk",
         Exclusive,
         &[("resequence", "duplicate"), ("no-watchdog", "python, pause: "), ("no-extend", "was not extended")],
-    ),
-    Check { name: "overload", ..Check::new(&["faults", "--group", "exclusive"], Exclusive, &[]) },
+    ).reading(&["sdk"]),
+    Check::new("faults --group exclusive", Exclusive, &[]).in_module("faults"),
 ];
 
-/// The checks that only `proof` runs. They need Go programs, the container image or released binaries.
+/// The checks that need third-party suites, the container image or released binaries.
 pub(super) const LONG_CHECKS: [Check; 4] = [
-    Check::new(&["interop"], Exclusive, &[("unregistered", "interop one hop")]),
-    Check::new(&["kubernetes"], Exclusive, &[("volumes", "volume: ")]),
-    Check::new(&["containers"], Exclusive, &[("abrupt", CALLS_FAILED)]),
-    Check::new(&["upgrade"], Exclusive, &[("abrupt", CALLS_FAILED)]),
+    Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]),
+    Check::new("kubernetes", Exclusive, &[("volumes", "volume: ")]).reading(&["deploy"]),
+    Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["deploy"]),
+    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]),
 ];
 
-/// The parts of `weft-e2e faults` that only `proof` runs.
+/// The long parts of `weft-e2e faults`, which belong to no group.
 pub(super) const LONG_FAULTS: [&str; 4] =
     ["damaged-folder-all", "flood-long", "neighbours-many", "silent-observers-many"];

@@ -18,9 +18,9 @@ const TOOLCHAINS: [&str; 4] = ["python3", "npm", "mvn", "go"];
 ///
 /// It follows the SDKs' builds if they run, because it reuses their Maven plugins and Go's compiled standard library, and
 /// Maven does not lock its repository.
-pub(super) fn build(after_sdks: bool) -> Stage {
+pub(super) fn build(built_sdks: &[&str]) -> Stage {
     let stage = xtask(BUILD, Light, &["step", "kafka-clients", "prepare"]).timeout_minutes(30);
-    let shared = SDKS.iter().filter(|(language, _)| after_sdks && ["go", "java"].contains(language));
+    let shared = SDKS.iter().filter(|(language, _)| built_sdks.contains(language) && ["go", "java"].contains(language));
     shared.fold(stage, |stage, (_, build)| stage.after(build))
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use super::child::SKIPPED_PREFIX;
-use crate::commands::{in_ci, root, run, target_folder};
+use crate::commands::{in_ci, root, run, target_directory};
 use crate::release;
 
 /// Checks the GitHub workflows with actionlint.
@@ -23,13 +23,13 @@ pub(super) fn workflows() -> Result<()> {
 
 /// Finds actionlint. In CI, installs it into the target directory if micromamba is available.
 fn find_actionlint() -> Result<PathBuf> {
-    if release::is_there("actionlint") {
+    if release::is_installed("actionlint") {
         return Ok("actionlint".into());
     }
-    let prefix = target_folder().join("actionlint");
+    let prefix = target_directory().join("actionlint");
     let installed = prefix.join("bin/actionlint");
     if !installed.exists() {
-        ensure!(in_ci() && release::is_there("micromamba"), "actionlint is not installed");
+        ensure!(in_ci() && release::is_installed("micromamba"), "actionlint is not installed");
         let mut install = Command::new("micromamba");
         install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(prefix);
         run(install.arg("actionlint")).context("install actionlint")?;
@@ -39,7 +39,7 @@ fn find_actionlint() -> Result<PathBuf> {
 
 /// Builds the manual with mdBook.
 pub(super) fn book() -> Result<()> {
-    if !release::is_there("mdbook") {
+    if !release::is_installed("mdbook") {
         return skip("mdbook is not installed; run `cargo install mdbook`");
     }
     let output = Command::new("mdbook").args(["build", "docs"]).current_dir(root()).output().context("start mdbook")?;
@@ -52,7 +52,7 @@ pub(super) fn book() -> Result<()> {
 
 /// Verifies the Debian package with the tools of the systems that install it.
 pub(super) fn package() -> Result<()> {
-    match ["dpkg-deb", "systemd-analyze"].into_iter().find(|tool| !release::is_there(tool)) {
+    match ["dpkg-deb", "systemd-analyze"].into_iter().find(|tool| !release::is_installed(tool)) {
         Some(missing) => skip(&format!("{missing} is not installed")),
         None => release::verify_package(),
     }

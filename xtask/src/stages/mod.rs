@@ -1,15 +1,19 @@
-//! `cargo xtask test` and `cargo xtask proof`: lists of stages, and the runner that executes them concurrently.
+//! `cargo xtask test`, `unit` and `proof`: lists of stages, and the runner that executes them concurrently.
 //!
 //! Every stage is a child process with its own log file and timeout. See `docs/internals/testing.md`.
 
+mod areas;
 pub(crate) mod build;
 mod changed;
 mod child;
 mod e2e_checks;
 mod features;
+mod inputs;
 mod kafka_clients;
+mod kubernetes;
 mod linters;
 mod plan;
+pub(crate) mod proof;
 mod scenarios;
 mod scheduler;
 mod scripts;
@@ -19,15 +23,20 @@ mod step;
 mod summary;
 mod workspace;
 
+use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Result;
 
+use self::build::TestKind;
 use self::changed::Scope;
+use self::scheduler::Limits;
 use self::stage::Stage;
 pub(crate) use self::step::Step;
+use self::summary::{Outcome, Summary};
 use self::workspace::Workspace;
-use crate::commands::target_folder;
+use crate::commands::target_directory;
 
 /// Options that `test` and `proof` share.
 #[derive(clap::Args)]
@@ -59,41 +68,47 @@ pub(crate) struct TestArgs {
     since: Option<String>,
 }
 
-/// Options of `cargo xtask proof`.
-#[derive(clap::Args)]
-pub(crate) struct ProofArgs {
-    #[command(flatten)]
-    run: RunArgs,
-    /// The first of the 500 consecutive simulator seeds.
-    #[arg(long, value_name = "SEED", default_value_t = 0)]
-    first_seed: u64,
-}
-
 /// Runs the stages of CI, or those that the current changes can affect.
 pub(crate) fn test(args: &TestArgs) -> Result<ExitCode> {
     let workspace = Workspace::load()?;
     let scope = if args.changed {
-        Scope::of_changes(&workspace, &changed::paths(args.since.as_deref())?)
+        Scope::of_changes(&workspace, &changed::paths(args.since.as_deref())?)?
     } else {
-        Scope::everything()
+        Scope::sample(&workspace)?
     };
-    execute(plan::test(&workspace, &scope), &args.run)
-}
-
-/// Runs the long versions of the checks.
-pub(crate) fn proof(args: &ProofArgs) -> Result<ExitCode> {
-    execute(plan::proof(args.first_seed), &args.run)
-}
-
-fn execute(stages: Vec<Stage>, args: &RunArgs) -> Result<ExitCode> {
-    let stages = stage::select(stages, &args.only, &args.exclude)?;
-    if args.list {
+    let stages = stage::select(plan::test(&workspace, &scope), &args.run.only, &args.run.exclude)?;
+    if args.run.list {
         stages.iter().for_each(|stage| println!("{}", stage.name));
         return Ok(ExitCode::SUCCESS);
     }
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let capacity = if args.serial { None } else { Some(scheduler::capacity(cores)) };
-    let summary = scheduler::run(&stages, capacity, &target_folder().join("stage-logs"))?;
+    let summary = execute(&stages, &args.run, None, |_, _| Ok(()))?;
     print!("{summary}");
     Ok(if summary.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Builds, runs and lints the tests of one crate. `args` are passed to the test harness.
+pub(crate) fn unit(name: &str, args: &[String]) -> Result<()> {
+    let workspace = Workspace::load()?;
+    let package = workspace.find(name)?;
+    let build = build::tests(std::slice::from_ref(&package.name))?;
+    // The simulator's integration tests are the scenarios, which take minutes and need a process each.
+    let kind = if package.name == scenarios::PACKAGE { TestKind::Unit } else { TestKind::All };
+    let tested = build.run(Path::new(&package.directory), kind, args);
+    tested.and(build.lint())
+}
+
+/// Builds and runs the simulator's scenarios that `args` select.
+pub(crate) fn scenarios(args: &[String]) -> Result<()> {
+    scenarios::run(&build::tests(&[scenarios::PACKAGE.to_owned()])?, args)
+}
+
+fn execute(
+    stages: &[Stage],
+    args: &RunArgs,
+    time: Option<Duration>,
+    on_exit: impl FnMut(&Stage, &Outcome) -> Result<()>,
+) -> Result<Summary> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let capacity = (!args.serial).then(|| scheduler::capacity(cores));
+    scheduler::run(stages, Limits { capacity, time }, &target_directory().join("stage-logs"), on_exit)
 }

@@ -1,31 +1,30 @@
-//! The stages of `cargo xtask test` and `cargo xtask proof`.
+//! The stages of `cargo xtask test`, and those that `proof` shares with it.
 //!
 //! Prerequisites precede the stages that require them. Otherwise, the order is the priority.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::changed::{SIMULATOR_PACKAGE, Scope};
-use super::e2e_checks::{CHECKS, Check, LONG_CHECKS, LONG_FAULTS};
-use super::stage::Load::{self, Background, Exclusive, Heavy, Light, Negligible};
+use super::areas::KUBERNETES;
+use super::changed::Scope;
+use super::e2e_checks::{load_of, subcommand};
+use super::stage::Load::{self, Background, Heavy, Light, Negligible};
 use super::stage::Stage;
-use super::workspace::Workspace;
-use super::{kafka_clients, sdks};
+use super::workspace::{Package, Workspace};
+use super::{kafka_clients, kubernetes, scenarios, sdks};
 use crate::commands::dev_binary;
 
-const BUILD_BINARIES: &str = "build binaries";
+pub(super) const BUILD_BINARIES: &str = "build binaries";
 const BUILD_TESTS: &str = "build tests";
-const TOOLS: &str = "tools";
-const SDK_CHECK: &str = "sdk";
+const BUILD_KUBERNETES: &str = "kubernetes feature";
+pub(super) const TOOLS: &str = "tools";
 const KAFKA_CHECK: &str = "kafka";
-const RELEASE: &str = "release";
-const PREVIOUS_RELEASES: &str = "previous releases";
 
 const SEEDS_IN_TEST: u64 = 3;
-const SEEDS_IN_PROOF: u64 = 500;
 /// Background stages wait for CPU time while others run, so their timeout must cover the whole run.
 const BACKGROUND_MINUTES: u64 = 60;
 
-/// The stages of CI, limited to `scope`.
+/// The stages of `scope`.
 pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut stages = vec![
@@ -35,89 +34,84 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
         xtask("workflows", Negligible, &["step", "workflows"]),
         xtask("scripts", Negligible, &["step", "scripts"]),
     ];
-    if scope.packages.is_empty() && scope.checks.is_empty() {
+    if *scope == Scope::default() {
         return stages;
     }
-    stages.extend(builds());
-    stages.push(xtask("clippy", Negligible, &["step", "lint"]).needs(BUILD_TESTS));
-    if !scope.checks.is_empty() || scope.instructions {
-        stages.push(tools());
-    }
-    if scope.checks.contains(SDK_CHECK) {
-        stages.extend(sdks::builds());
-        stages.extend(sdks::checks(BUILD_BINARIES));
-    }
-    if scope.checks.contains(KAFKA_CHECK) {
-        stages.push(kafka_clients::build(scope.checks.contains(SDK_CHECK)));
-        stages.push(kafka_clients::lint());
-    }
-    if scope.scenarios.all {
-        stages.extend(seeds(0, SEEDS_IN_TEST, BACKGROUND_MINUTES));
-    }
+    let is_tested = |package: &&Package| package.has_tests && scope.packages.contains(&package.name);
+    let tested: Vec<&Package> = workspace.packages.iter().filter(is_tested).collect();
+    let mut built: BTreeSet<&str> = tested.iter().map(|package| package.name.as_str()).collect();
     if !scope.scenarios.is_empty() {
-        let modules = scope.scenarios.names.iter().filter(|_| !scope.scenarios.all);
-        let mut stage = scenarios(&[]).timeout_minutes(BACKGROUND_MINUTES);
-        stage.args.extend(modules.map(|module| format!("{module}::")));
-        stages.push(stage);
+        built.insert(scenarios::PACKAGE);
     }
-    stages.push(
-        xtask("doc tests", Background, &["step", "doc-tests"]).needs(BUILD_TESTS).timeout_minutes(BACKGROUND_MINUTES),
-    );
+
+    stages.push(build_binaries());
+    if !built.is_empty() {
+        stages.push(build_tests(built));
+        stages.push(xtask("clippy", Negligible, &["step", "lint"]).needs(BUILD_TESTS));
+    }
+    stages.extend(clients(scope));
+    if !scope.scenarios.is_empty() {
+        stages.push(scenarios(scope.scenarios.iter().map(String::as_str)));
+    }
+    if scope.seeds {
+        stages.extend(seeds(0, SEEDS_IN_TEST));
+    }
     if scope.instructions {
-        stages.push(instruction_counts().timeout_minutes(BACKGROUND_MINUTES));
+        stages.push(instruction_counts());
     }
-    for package in
-        workspace.packages.iter().filter(|package| package.has_tests && scope.packages.contains(&package.name))
-    {
-        // The simulator's integration tests are the scenarios.
-        let step = if package.name == SIMULATOR_PACKAGE { "unit-tests" } else { "tests" };
-        stages.push(
-            xtask(&format!("unit {}", package.name), Heavy, &["step", step, &package.directory]).needs(BUILD_TESTS),
-        );
-    }
+    stages.extend(end_to_end(scope));
+    stages.extend(unit_tests(&tested));
     if scope.compatibility {
         stages.push(Stage::new("compatibility", Light, dev_binary("weft-compat"), &["check"]).needs(BUILD_BINARIES));
     }
-    let checks = CHECKS.iter().filter(|check| !check.proof_only && scope.checks.contains(check.name));
-    stages.extend(checks.map(|check| e2e(check.name, check.load, &[check.args, check.short_args].concat())));
     stages
 }
 
-/// The long versions of the checks, and each check with each of its injected faults.
-pub(super) fn proof(first_seed: u64) -> Vec<Stage> {
-    let mut stages = Vec::from(builds());
-    stages.push(tools());
-    stages.extend(sdks::builds());
-    stages.push(kafka_clients::build(true));
-    stages.extend(seeds(first_seed, SEEDS_IN_PROOF, 300));
-    stages.push(scenarios(&["--include-ignored"]).variable("WEFT_SIM_SEEDS", "all").timeout_minutes(300));
-    let instructions = instruction_counts().timeout_minutes(300);
-    stages.extend([instructions.with_fault("slower", "instructions, up from"), instructions]);
-
-    for check in &CHECKS {
-        stages.extend(with_faults(e2e(check.name, check.load, check.args), check));
+/// The stages that install, build and test code in other languages. They run while the Rust code compiles.
+fn clients(scope: &Scope) -> Vec<Stage> {
+    let mut stages = Vec::new();
+    if !scope.checks.is_empty() || scope.instructions {
+        let checks = scope.checks.iter().map(|args| subcommand(args));
+        stages.push(tools(checks.chain(scope.instructions.then_some("bench"))));
     }
-    stages.push(e2e("large upload", Heavy, &["http", "--upload-mib", "1024"]));
-    stages.push(e2e("backup to moto", Heavy, &["backup", "--moto"]));
-    stages.push(e2e("franz-go tests", Heavy, &[KAFKA_CHECK, "--only", "franz-go"]));
-    stages.push(e2e("connect pipeline", Heavy, &[KAFKA_CHECK, "--only", "connect"]));
-    stages.extend(LONG_FAULTS.map(|name| long(e2e(name, Exclusive, &["faults", "--only", name]))));
+    let drivers = scope.checks.iter().flat_map(|args| sdks::used_by(args)).map(|(language, _)| language);
+    let built = Vec::from_iter(drivers.chain(scope.sdks.iter().copied()).collect::<BTreeSet<_>>());
+    stages.extend(built.iter().map(|language| sdks::build(language)));
+    let checked = sdks::SDKS.into_iter().filter(|(language, _)| scope.sdks.contains(language));
+    stages.extend(checked.flat_map(|sdk| sdks::checks(sdk, BUILD_BINARIES)));
+    if scope.checks.iter().any(|args| subcommand(args) == KAFKA_CHECK) {
+        stages.extend([kafka_clients::build(&built), kafka_clients::lint()]);
+    }
+    stages
+}
 
-    stages.push(xtask("book", Light, &["step", "book"]));
-    stages.push(long(xtask(RELEASE, Exclusive, &["release"])));
-    stages.push(xtask("package", Light, &["step", "package"]).needs(RELEASE));
-    stages.push(long(xtask("reproducible image", Exclusive, &["step", "image-twice"])).needs(RELEASE));
-    stages.push(long(xtask("install", Exclusive, &["install-check"])));
-    stages.push(long(xtask(PREVIOUS_RELEASES, Exclusive, &["step", "previous-releases"])));
-    for check in &LONG_CHECKS {
-        let stage = xtask(&format!("system {}", check.name), check.load, &[&["step", "e2e"], check.args].concat());
-        let stage = long(stage).needs(BUILD_BINARIES).after(TOOLS);
-        let stage = match check.name {
-            "containers" | "kubernetes" => stage.needs(RELEASE),
-            "upgrade" => stage.needs(PREVIOUS_RELEASES),
-            _ => stage,
-        };
-        stages.extend(with_faults(stage, check));
+fn end_to_end(scope: &Scope) -> Vec<Stage> {
+    let mut stages = Vec::new();
+    for args in &scope.checks {
+        match *args {
+            KUBERNETES => stages.extend(kubernetes()),
+            _ => stages.push(e2e(args)),
+        }
+    }
+    if !scope.pages.is_empty() {
+        let pages = Vec::from_iter(scope.pages.iter().map(String::as_str)).join(",");
+        let stage = Stage::new("e2e manual", Light, dev_binary("weft-e2e"), &["command-line"]);
+        stages.push(stage.variable("WEFT_MANUAL_PAGES", &pages).needs(BUILD_BINARIES));
+    }
+    stages
+}
+
+fn unit_tests(packages: &[&Package]) -> Vec<Stage> {
+    let mut stages = Vec::new();
+    for package in packages {
+        // The simulator's integration tests are the scenarios.
+        let step = if package.name == scenarios::PACKAGE { "unit-tests" } else { "tests" };
+        stages.push(xtask(&format!("unit {}", package.name), Heavy, &["step", step, &package.directory]).needs(BUILD_TESTS));
+    }
+    let documented: Vec<&str> = packages.iter().filter(|it| it.has_doc_tests).map(|it| it.name.as_str()).collect();
+    if !documented.is_empty() {
+        let stage = xtask("doc tests", Background, &[&["step", "doc-tests"], &documented[..]].concat());
+        stages.push(stage.needs(BUILD_TESTS).timeout_minutes(BACKGROUND_MINUTES));
     }
     stages
 }
@@ -130,24 +124,26 @@ pub(super) fn xtask(name: &str, load: Load, args: &[&str]) -> Stage {
     Stage::new(name, load, program, args)
 }
 
-/// The executables come first, so that tools can be installed and checks can start while the tests compile.
-fn builds() -> [Stage; 2] {
-    [
-        xtask(BUILD_BINARIES, Heavy, &["step", "build-binaries"]).timeout_minutes(60),
-        xtask(BUILD_TESTS, Heavy, &["step", "build-tests"]).needs(BUILD_BINARIES).timeout_minutes(60),
-    ]
+pub(super) fn build_binaries() -> Stage {
+    xtask(BUILD_BINARIES, Heavy, &["step", "build-binaries"]).timeout_minutes(60)
 }
 
-/// Package managers cannot run concurrently, so every stage that might install something waits for this one.
-fn tools() -> Stage {
-    Stage::new(TOOLS, Light, dev_binary("weft-e2e"), &["tools"]).needs(BUILD_BINARIES).timeout_minutes(30)
+/// Follows the executables, so that tools can be installed and checks can start while the tests compile.
+pub(super) fn build_tests<'a>(packages: impl IntoIterator<Item = &'a str>) -> Stage {
+    let args: Vec<&str> = ["step", "build-tests"].into_iter().chain(packages).collect();
+    xtask(BUILD_TESTS, Heavy, &args).needs(BUILD_BINARIES).timeout_minutes(60)
 }
 
-fn seeds(first: u64, count: u64, timeout_minutes: u64) -> [Stage; 2] {
+/// Installs the tools of these checks, or of all if there is none. Package managers cannot run concurrently, so every stage that
+/// might install something waits for this one.
+pub(super) fn tools<'a>(checks: impl IntoIterator<Item = &'a str>) -> Stage {
+    let args: Vec<&str> = ["tools"].into_iter().chain(checks).collect();
+    Stage::new(TOOLS, Light, dev_binary("weft-e2e"), &args).needs(BUILD_BINARIES).timeout_minutes(30)
+}
+
+pub(super) fn seeds(first: u64, count: u64) -> [Stage; 2] {
     let simulator = |name, args: &[&str]| {
-        Stage::new(name, Background, dev_binary("weft-sim"), args)
-            .needs(BUILD_BINARIES)
-            .timeout_minutes(timeout_minutes)
+        Stage::new(name, Background, dev_binary("weft-sim"), args).needs(BUILD_BINARIES).timeout_minutes(BACKGROUND_MINUTES)
     };
     [
         simulator("sim seeds", &["run", "--seeds", &format!("{first}..{}", first.saturating_add(count))]),
@@ -155,59 +151,62 @@ fn seeds(first: u64, count: u64, timeout_minutes: u64) -> [Stage; 2] {
     ]
 }
 
-fn scenarios(args: &[&str]) -> Stage {
-    xtask("sim scenarios", Background, &[&["step", "scenarios"], args].concat()).needs(BUILD_TESTS)
+pub(super) fn scenarios<'a>(modules: impl IntoIterator<Item = &'a str>) -> Stage {
+    let mut stage = xtask("sim scenarios", Background, &["step", "scenarios"]);
+    stage.args.extend(modules.into_iter().map(|module| format!("{module}::")));
+    stage.needs(BUILD_TESTS).timeout_minutes(BACKGROUND_MINUTES)
 }
 
-fn instruction_counts() -> Stage {
-    Stage::new("bench check", Background, dev_binary("weft-bench"), &["check"]).needs(BUILD_BINARIES).after(TOOLS)
+pub(super) fn instruction_counts() -> Stage {
+    let stage = Stage::new("bench check", Background, dev_binary("weft-bench"), &["check"]);
+    stage.needs(BUILD_BINARIES).after(TOOLS).timeout_minutes(BACKGROUND_MINUTES)
 }
 
-fn e2e(name: &str, load: Load, args: &[&str]) -> Stage {
-    let stage = Stage::new(&format!("e2e {name}"), load, dev_binary("weft-e2e"), args);
+/// Runs `weft-e2e` with `args`, which are separated by spaces.
+pub(super) fn e2e(args: &str) -> Stage {
+    let load = load_of(args).expect("a unit test checks the arguments in the tables");
+    let stage = Stage::new(&format!("e2e {args}"), load, dev_binary("weft-e2e"), &Vec::from_iter(args.split(' ')));
+    let stage = sdks::used_by(args).fold(stage, |stage, (_, build)| stage.needs(build));
     let stage = stage.needs(BUILD_BINARIES).after(TOOLS);
-    match args.first().copied() {
-        Some(SDK_CHECK) => sdks::SDKS.iter().fold(stage, |stage, (_, build)| stage.needs(build)),
-        Some(KAFKA_CHECK) => stage.needs(kafka_clients::BUILD),
-        _ => stage,
-    }
+    if subcommand(args) == KAFKA_CHECK { stage.needs(kafka_clients::BUILD) } else { stage }
 }
 
-fn long(stage: Stage) -> Stage {
-    stage.timeout_minutes(120)
-}
-
-fn with_faults(stage: Stage, check: &Check) -> Vec<Stage> {
-    let faulty = check.faults.iter().map(|(fault, failure)| stage.with_fault(fault, failure));
-    std::iter::once(stage.clone()).chain(faulty).collect()
+/// The only stages that build the Cargo feature `kubernetes`: its lints and unit tests, and service discovery against a mock API.
+pub(super) fn kubernetes() -> [Stage; 2] {
+    let build = xtask(BUILD_KUBERNETES, Heavy, &["step", "kubernetes"]).after(BUILD_BINARIES).timeout_minutes(60);
+    let check = Stage { name: format!("e2e {KUBERNETES}"), ..e2e(&format!("faults --only {KUBERNETES}")) };
+    [build, check.variable("WEFT_BIN", &kubernetes::binary().to_string_lossy()).needs(BUILD_KUBERNETES)]
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
+pub(super) mod tests {
+    use anyhow::Result;
     use clap::Parser;
 
     use super::*;
+    use crate::stages::areas::AREAS;
 
-    #[test]
-    fn every_stage_is_unique_and_follows_its_prerequisites() -> anyhow::Result<()> {
-        for stages in [test(&Workspace::load()?, &Scope::everything()), proof(0)] {
-            let mut seen = BTreeSet::new();
-            for stage in &stages {
-                assert!(stage.prerequisites().all(|name| seen.contains(name)), "{stage:?}");
-                assert!(seen.insert(stage.name.as_str()), "{stage:?}");
+    /// Asserts that names are unique, that prerequisites come first, and that xtask accepts its own arguments.
+    pub(in crate::stages) fn assert_well_formed(stages: &[Stage]) -> Result<()> {
+        let own_program = xtask("", Light, &[]).program;
+        let mut seen = BTreeSet::new();
+        for stage in stages {
+            assert!(stage.prerequisites().all(|name| seen.contains(name)), "{stage:?}");
+            assert!(seen.insert(stage.name.as_str()), "{stage:?}");
+            if stage.program == own_program {
+                crate::Args::try_parse_from(std::iter::once("xtask").chain(stage.args.iter().map(String::as_str)))?;
             }
         }
         Ok(())
     }
 
     #[test]
-    fn xtask_accepts_the_arguments_of_its_stages() -> anyhow::Result<()> {
-        let own_program = xtask("", Light, &[]).program;
-        let stages = [test(&Workspace::load()?, &Scope::everything()), proof(0)].concat();
-        for stage in stages.iter().filter(|stage| stage.program == own_program) {
-            crate::Args::try_parse_from(std::iter::once("xtask").chain(stage.args.iter().map(String::as_str)))?;
+    fn the_sample_and_every_area_have_a_well_formed_plan() -> Result<()> {
+        let workspace = Workspace::load()?;
+        assert_well_formed(&test(&workspace, &Scope::sample(&workspace)?))?;
+        let paths: Vec<String> = AREAS.iter().flat_map(|area| area.paths).map(|path| (*path).to_owned()).collect();
+        for changed in paths.chunks(1).chain([&paths[..]]) {
+            assert_well_formed(&test(&workspace, &Scope::of_changes(&workspace, changed)?))?;
         }
         Ok(())
     }

@@ -13,15 +13,25 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use super::build::{TestKind, built_tests, test_command};
-use crate::commands::stdout_of;
+use super::build::{TestBuild, TestKind, test_command};
+use crate::commands::{root, stdout_of};
 
-const INCLUDE_IGNORED: &str = "--include-ignored";
+pub(super) const PACKAGE: &str = "weft-sim";
+/// Contains one module per topic.
+pub(super) const DIRECTORY: &str = "sim-tests/tests/sim";
+pub(super) const INCLUDE_IGNORED: &str = "--include-ignored";
+
+/// Returns the names of the modules that contain scenarios.
+pub(super) fn modules() -> Result<BTreeSet<String>> {
+    let main = root().join(DIRECTORY).join("main.rs");
+    let text = std::fs::read_to_string(&main).with_context(|| format!("read {}", main.display()))?;
+    Ok(text.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).map(str::to_owned).collect())
+}
 
 /// Runs the scenarios that `args` select: name filters, and optionally `--include-ignored`.
-pub(super) fn run(args: &[String]) -> Result<()> {
+pub(super) fn run(build: &TestBuild, args: &[String]) -> Result<()> {
     let directory = Path::new("sim-tests");
-    for executable in built_tests(directory, TestKind::Integration)? {
+    for executable in build.executables(directory, TestKind::Integration)? {
         run_selected(|| test_command(&executable, directory), args)?;
     }
     Ok(())
@@ -54,7 +64,8 @@ fn run_selected(harness: impl Fn() -> Command + Sync, args: &[String]) -> Result
     Ok(())
 }
 
-fn list(harness: &mut Command) -> Result<BTreeSet<String>> {
+/// Returns the names of the tests that a test executable would run.
+pub(super) fn list(harness: &mut Command) -> Result<BTreeSet<String>> {
     let listing = stdout_of(harness.args(["--list", "--format", "terse"]))?;
     Ok(listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }

@@ -32,11 +32,32 @@ fn fits(load: Load, running: &[Load], capacity: Option<usize>) -> bool {
     if load == Load::Exclusive || running.contains(&Load::Exclusive) {
         return running.is_empty();
     }
+    if load == Load::Background {
+        // One per core is enough to use all idle time. More would only delay each other's results.
+        return running.iter().filter(|other| **other == load).count() < (capacity * 2).div_ceil(3);
+    }
     running.iter().copied().map(weight).sum::<usize>() + weight(load) <= capacity
 }
 
+/// The resources of a run.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// See [`capacity`]. `None` allows one stage at a time.
+    pub(super) capacity: Option<usize>,
+    /// After this time, the running stages are stopped and no others start.
+    pub(super) time: Option<Duration>,
+}
+
 /// Runs all stages, and continues after failures. Of the stages that are ready and fit, the earliest starts first.
-pub(super) fn run(stages: &[Stage], capacity: Option<usize>, log_directory: &Path) -> Result<Summary> {
+///
+/// `on_exit` is called as soon as a stage has ended, so that an interrupted run keeps its results.
+pub(super) fn run(
+    stages: &[Stage],
+    limits: Limits,
+    log_directory: &Path,
+    mut on_exit: impl FnMut(&Stage, &Outcome) -> Result<()>,
+) -> Result<Summary> {
+    let started = Instant::now();
     std::fs::create_dir_all(log_directory).with_context(|| format!("create {}", log_directory.display()))?;
     println!("running {} stages; logs are in {}", stages.len(), log_directory.display());
     let mut summary = Summary::start();
@@ -46,6 +67,11 @@ pub(super) fn run(stages: &[Stage], capacity: Option<usize>, log_directory: &Pat
 
     // Terminates because every stage has a timeout.
     while !waiting.is_empty() || !running.is_empty() {
+        if limits.time.is_some_and(|limit| started.elapsed() >= limit) {
+            running.into_iter().for_each(|stage| summary.record(stage.postpone()));
+            waiting.iter().for_each(|stage| summary.record(StageResult::not_run(&stage.name, Outcome::Postponed)));
+            break;
+        }
         for stage in std::mem::take(&mut waiting) {
             let loads: Vec<Load> = running.iter().map(|other| other.stage.load).collect();
             if stage.prerequisites().any(|name| summary.outcome(name).is_none()) {
@@ -53,7 +79,7 @@ pub(super) fn run(stages: &[Stage], capacity: Option<usize>, log_directory: &Pat
             } else if let Some(name) = stage.needs.iter().find(|name| summary.outcome(name) != Some(&Outcome::Passed)) {
                 let outcome = Outcome::Skipped(format!("requires the stage {name:?}, which did not pass"));
                 summary.record(StageResult::not_run(&stage.name, outcome));
-            } else if fits(stage.load, &loads, capacity) {
+            } else if fits(stage.load, &loads, limits.capacity) {
                 summary.announce(&format!("{}: started", stage.name));
                 match RunningStage::start(stage, log_directory) {
                     Ok(started) => running.push(started),
@@ -72,6 +98,7 @@ pub(super) fn run(stages: &[Stage], capacity: Option<usize>, log_directory: &Pat
         for mut stage in std::mem::take(&mut running) {
             match stage.poll()? {
                 Some(result) => {
+                    on_exit(stage.stage, &result.outcome)?;
                     summary.record(result);
                     last_output = Instant::now();
                 }
@@ -98,6 +125,10 @@ mod tests {
         Stage::new(name, Light, "sh", &["-c", script])
     }
 
+    fn run(stages: &[Stage], capacity: Option<usize>, directory: &Path) -> Result<Summary> {
+        super::run(stages, Limits { capacity, time: None }, directory, |_, _| Ok(()))
+    }
+
     fn scratch_directory(test: &str) -> PathBuf {
         std::env::temp_dir().join(format!("weft-xtask-{test}-{}", std::process::id()))
     }
@@ -108,6 +139,8 @@ mod tests {
         assert!(fits(Light, &[Heavy, Background], two_cores));
         assert!(fits(Background, &[Heavy, Light], two_cores));
         assert!(!fits(Heavy, &[Heavy], two_cores));
+        assert!(fits(Background, &[Background], two_cores));
+        assert!(!fits(Background, &[Background, Background], two_cores));
         assert!(!fits(Light, &[Light, Light, Light], two_cores));
         assert!(fits(Heavy, &[], Some(capacity(1))));
     }
@@ -166,6 +199,17 @@ mod tests {
             ensure!(Instant::now() < deadline, "the stage's child process is still running");
             std::thread::sleep(POLL_INTERVAL);
         }
+        Ok(std::fs::remove_dir_all(directory)?)
+    }
+
+    #[test]
+    fn the_time_limit_postpones_running_and_waiting_stages() -> Result<()> {
+        let directory = scratch_directory("limit");
+        let stages = [shell("slow", "sleep 600"), shell("later", "true").after("slow")];
+        let limits = Limits { capacity: Some(2), time: Some(Duration::from_secs(1)) };
+        let summary = super::run(&stages, limits, &directory, |stage, _| anyhow::bail!("{} ended", stage.name))?;
+        assert_eq!([summary.outcome("slow"), summary.outcome("later")], [Some(&Outcome::Postponed); 2]);
+        assert!(summary.ran_out_of_time() && !summary.has_failures());
         Ok(std::fs::remove_dir_all(directory)?)
     }
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::linters::skip;
 use super::sdks;
-use crate::commands::{in_ci, output, root, run, target_folder};
+use crate::commands::{in_ci, output, root, run, target_directory};
 use crate::release;
 
 /// Files that predate this stage, one path per line. Never add to the list.
@@ -34,7 +34,7 @@ pub(super) fn check() -> Result<()> {
         run(python_tool(MYPY)?.args(["--strict", "--cache-dir", "/dev/null"]).args(sources))?;
     }
 
-    if !release::is_there("npm") {
+    if !release::is_installed("npm") {
         ensure!(!in_ci(), "npm is not installed");
         return skip("npm is not installed, so JavaScript was not checked");
     }
@@ -80,7 +80,7 @@ fn eslint() -> Result<Command> {
 
 /// Returns the directory of a tool. Calls `install` unless an earlier call has completed.
 fn installed(name: &str, install: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
-    let directory = target_folder().join("linters").join(name);
+    let directory = target_directory().join("linters").join(name);
     let marker = directory.join(".installed");
     if !marker.exists() {
         fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
+use super::e2e_checks::subcommand;
 use super::linters::skip;
 use super::plan::xtask;
 use super::stage::Load::Light;
@@ -19,17 +20,20 @@ pub(super) const SDKS: [(&str, &str); 4] = [
     ("java", "sdk java prepare"),
 ];
 
-/// The stages that build the SDKs and their conformance drivers.
-pub(super) fn builds() -> [Stage; 4] {
-    SDKS.map(|(language, _)| step(language, "prepare").timeout_minutes(30))
+/// The stage that builds an SDK and its conformance driver.
+pub(super) fn build(language: &str) -> Stage {
+    step(language, "prepare").timeout_minutes(30)
 }
 
-/// The linters, type checkers, unit tests and installation checks. The last two need the stage that builds `weft`.
-pub(super) fn checks(binaries: &'static str) -> Vec<Stage> {
-    let of_sdk = |(language, build): (&str, &'static str)| {
-        [step(language, "lint").needs(build), step(language, "test").needs(build).needs(binaries)]
-    };
-    SDKS.into_iter().flat_map(of_sdk).collect()
+/// An SDK's linters and type checker, and its unit tests and installation checks, which need the stage that builds `weft`.
+pub(super) fn checks((language, build): (&str, &'static str), binaries: &'static str) -> [Stage; 2] {
+    [step(language, "lint").needs(build), step(language, "test").needs(build).needs(binaries)]
+}
+
+/// Returns the SDKs whose drivers the conformance suite starts, given the arguments for `weft-e2e`.
+pub(super) fn used_by(args: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let selected = args.split_once("--language ").map(|(_, language)| language);
+    SDKS.into_iter().filter(move |(language, _)| subcommand(args) == "sdk" && selected.is_none_or(|it| it == *language))
 }
 
 /// Returns whether an SDK's own linters check the file at `path`, which is relative to the workspace root.

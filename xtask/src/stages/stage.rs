@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use super::inputs::Inputs;
+
 /// The time limit of a stage that does not set its own.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15 * 60);
 
@@ -30,7 +32,7 @@ pub(super) struct Stage {
     pub(super) name: String,
     pub(super) program: PathBuf,
     pub(super) args: Vec<String>,
-    pub(super) variables: Vec<(&'static str, &'static str)>,
+    pub(super) variables: Vec<(&'static str, String)>,
     pub(super) load: Load,
     /// Stages that must pass first.
     pub(super) needs: Vec<&'static str>,
@@ -39,6 +41,8 @@ pub(super) struct Stage {
     pub(super) timeout: Duration,
     /// If set, the stage passes only if the command reports a failure that contains this text.
     pub(super) expected_failure: Option<&'static str>,
+    /// What the result depends on, if `proof` records it. `None` for a stage that only prepares others.
+    pub(super) inputs: Option<Inputs>,
 }
 
 impl Stage {
@@ -53,6 +57,7 @@ impl Stage {
             after: Vec::new(),
             timeout: TIMEOUT_DEFAULT,
             expected_failure: None,
+            inputs: None,
         }
     }
 
@@ -71,8 +76,13 @@ impl Stage {
         self
     }
 
-    pub(super) fn variable(mut self, name: &'static str, value: &'static str) -> Stage {
-        self.variables.push((name, value));
+    pub(super) fn variable(mut self, name: &'static str, value: &str) -> Stage {
+        self.variables.push((name, value.to_owned()));
+        self
+    }
+
+    pub(super) fn inputs(mut self, inputs: Inputs) -> Stage {
+        self.inputs = Some(inputs);
         self
     }
 
@@ -90,6 +100,12 @@ impl Stage {
         self.name.strip_prefix(pattern).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     }
 
+    /// Whether the stage matches one of `only`, unless that is empty, and none of `exclude`.
+    pub(super) fn is_selected(&self, only: &[String], exclude: &[String]) -> bool {
+        let matches_any = |patterns: &[String]| patterns.iter().any(|pattern| self.matches(pattern));
+        (only.is_empty() || matches_any(only)) && !matches_any(exclude)
+    }
+
     pub(super) fn prerequisites(&self) -> impl Iterator<Item = &'static str> {
         self.needs.iter().chain(&self.after).copied()
     }
@@ -99,23 +115,27 @@ impl Stage {
 ///
 /// # Errors
 /// A pattern matches no stage, or no stage is left. Either would otherwise look like a passing run.
-pub(super) fn select(mut stages: Vec<Stage>, only: &[String], exclude: &[String]) -> Result<Vec<Stage>> {
+pub(super) fn select(stages: Vec<Stage>, only: &[String], exclude: &[String]) -> Result<Vec<Stage>> {
     for pattern in only.iter().chain(exclude) {
         ensure!(stages.iter().any(|stage| stage.matches(pattern)), "no stage matches {pattern:?}; see --list");
     }
-    let matches_any = |stage: &Stage, patterns: &[String]| patterns.iter().any(|pattern| stage.matches(pattern));
+    let stages = with_prerequisites(stages, |stage| stage.is_selected(only, exclude));
+    ensure!(!stages.is_empty(), "--only and --exclude leave no stage to run");
+    Ok(stages)
+}
+
+/// Keeps the stages that `is_wanted` accepts, and their prerequisites.
+pub(super) fn with_prerequisites(mut stages: Vec<Stage>, is_wanted: impl Fn(&Stage) -> bool) -> Vec<Stage> {
     let mut selected = BTreeSet::new();
     // Prerequisites precede the stages that require them, so one backward pass finds them all.
     for stage in stages.iter().rev() {
-        let wanted = (only.is_empty() || matches_any(stage, only)) && !matches_any(stage, exclude);
-        if wanted || selected.contains(&stage.name) {
+        if is_wanted(stage) || selected.contains(&stage.name) {
             selected.insert(stage.name.clone());
             selected.extend(stage.prerequisites().map(str::to_owned));
         }
     }
     stages.retain(|stage| selected.contains(&stage.name));
-    ensure!(!stages.is_empty(), "--only and --exclude leave no stage to run");
-    Ok(stages)
+    stages
 }
 
 #[cfg(test)]

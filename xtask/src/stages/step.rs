@@ -4,20 +4,26 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use super::build::{self, TestKind};
-use super::{features, kafka_clients, linters, scenarios, scripts, sdks};
+use super::build::{self, TestBuild, TestKind};
+use super::{features, kafka_clients, kubernetes, linters, scenarios, scripts, sdks};
 use crate::{release, tasks};
 
 /// The work of one stage.
 #[derive(clap::Subcommand)]
 pub(crate) enum Step {
     BuildBinaries,
-    BuildTests,
+    BuildTests {
+        packages: Vec<String>,
+    },
     Lint,
     Features,
     Workflows,
     Scripts,
-    DocTests,
+    DocTests {
+        packages: Vec<String>,
+    },
+    /// Builds, lints and tests the code behind the Cargo feature `kubernetes`.
+    Kubernetes,
     /// Runs a step of an SDK's `ci.sh`.
     Sdk {
         language: String,
@@ -55,17 +61,18 @@ impl Step {
     pub(crate) fn run(self) -> Result<()> {
         match self {
             Step::BuildBinaries => build::binaries(),
-            Step::BuildTests => build::tests(),
-            Step::Lint => build::lint(),
+            Step::BuildTests { packages } => build::tests_for_stages(&packages),
+            Step::Lint => TestBuild::saved()?.lint(),
             Step::Features => features::check(),
             Step::Workflows => linters::workflows(),
             Step::Scripts => scripts::check(),
             Step::Sdk { language, step } => sdks::run_step(&language, &step),
             Step::KafkaClients { step } => kafka_clients::run_step(&step),
-            Step::DocTests => build::doc_tests(),
-            Step::Tests { directory } => build::run_tests(&directory, TestKind::All),
-            Step::UnitTests { directory } => build::run_tests(&directory, TestKind::Unit),
-            Step::Scenarios { rest } => scenarios::run(&rest),
+            Step::DocTests { packages } => build::doc_tests(&packages),
+            Step::Kubernetes => kubernetes::build_and_test(),
+            Step::Tests { directory } => TestBuild::saved()?.run(&directory, TestKind::All, &[]),
+            Step::UnitTests { directory } => TestBuild::saved()?.run(&directory, TestKind::Unit, &[]),
+            Step::Scenarios { rest } => scenarios::run(&TestBuild::saved()?, &rest),
             Step::E2e { rest } => tasks::e2e_with_inputs(&rest),
             Step::Book => linters::book(),
             Step::Package => linters::package(),

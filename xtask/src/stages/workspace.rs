@@ -17,6 +17,7 @@ pub(super) struct Package {
     pub(super) dependencies: Vec<String>,
     pub(super) dev_dependencies: Vec<String>,
     pub(super) has_tests: bool,
+    pub(super) has_doc_tests: bool,
 }
 
 /// All members of the workspace.
@@ -37,6 +38,33 @@ impl Workspace {
     pub(super) fn owner(&self, path: &str) -> Option<&Package> {
         let containing = self.packages.iter().filter(|package| Path::new(path).starts_with(&package.directory));
         containing.max_by_key(|package| package.directory.len())
+    }
+
+    /// Finds a package by its name, with or without `weft-`, or by its directory.
+    pub(super) fn find(&self, name: &str) -> Result<&Package> {
+        let matches = |package: &&Package| {
+            package.name == name
+                || package.name.strip_prefix("weft-") == Some(name)
+                || Path::new(&package.directory) == Path::new(name)
+        };
+        self.packages.iter().find(matches).with_context(|| {
+            let names: Vec<&str> = self.packages.iter().map(|package| package.name.as_str()).collect();
+            format!("there is no crate {name:?}; use one of {}", names.join(", "))
+        })
+    }
+
+    /// The names of a package and of all workspace packages that it links, directly or not.
+    pub(super) fn dependencies<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
+        let mut found = BTreeSet::new();
+        let mut pending = vec![name];
+        while let Some(next) = pending.pop() {
+            if let Some(package) = self.packages.iter().find(|package| package.name == next)
+                && found.insert(next)
+            {
+                pending.extend(package.dependencies.iter().map(String::as_str));
+            }
+        }
+        found
     }
 
     /// The names of a package and of all packages that link it, directly or not.
@@ -67,5 +95,6 @@ fn parse(package: &Value) -> Option<Package> {
         dependencies: names(false),
         dev_dependencies: names(true),
         has_tests: package["targets"].as_array()?.iter().any(|target| target["test"] == true),
+        has_doc_tests: package["targets"].as_array()?.iter().any(|target| target["doctest"] == true),
     })
 }

@@ -1,33 +1,16 @@
-//! The stages that `--changed` selects, on a small model of the workspace.
+//! The stages that `--changed` selects in this workspace.
 
 use super::*;
-use crate::stages::{e2e_checks, plan};
+use crate::stages::areas::AREAS;
+use crate::stages::plan;
 
 fn workspace() -> Workspace {
-    let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let package = |name: &str, directory: &str, dependencies: &[&str], dev_dependencies: &[&str]| Package {
-        name: name.to_owned(),
-        directory: directory.to_owned(),
-        dependencies: owned(dependencies),
-        dev_dependencies: owned(dev_dependencies),
-        has_tests: true,
-    };
-    let packages = vec![
-        package("weft-fuzz", "fuzz", &[], &[]),
-        package("weft-cluster", "cluster", &[], &["weft-fuzz"]),
-        package("weft-frontend-http", "node/frontends/http", &["weft-cluster"], &[]),
-        package("weft-frontend-thrift", "node/frontends/thrift", &["weft-cluster"], &[]),
-        package("weft-node", "node", &["weft-frontend-http", "weft-frontend-thrift"], &[]),
-        package("weft-cli", "cli", &["weft-node"], &[]),
-        package("weft-sim", "sim-tests", &["weft-node"], &[]),
-        package("weft-bench", "bench", &["weft-cluster"], &[]),
-        package("base2histogram", "stand-ins/base2histogram", &[], &[]),
-    ];
-    Workspace { packages }
+    Workspace::load().expect("Cargo describes the workspace")
 }
 
 fn scope(paths: &[&str]) -> Scope {
-    Scope::of_changes(&workspace(), &paths.iter().map(|path| (*path).to_owned()).collect::<Vec<_>>())
+    let paths: Vec<String> = paths.iter().map(|path| (*path).to_owned()).collect();
+    Scope::of_changes(&workspace(), &paths).expect("the scenarios are listed")
 }
 
 /// The names of the selected stages, sorted, without the static checks that always run.
@@ -40,55 +23,68 @@ fn stages(paths: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_frontend_selects_its_own_scenarios_and_checks() {
+fn a_frontend_selects_its_dependents_and_its_own_scenarios_and_checks() {
     let path = "node/frontends/thrift/src/lib.rs";
     let expected = [
         "build binaries",
         "build tests",
         "clippy",
         "compatibility",
-        "doc tests",
-        "e2e behaviour",
-        "e2e mesh",
+        "e2e behaviour --only thrift/",
         "e2e thrift",
         "sim scenarios",
         "tools",
         "unit weft-cli",
+        "unit weft-cli-node",
         "unit weft-frontend-thrift",
         "unit weft-node",
         "unit weft-sim",
     ];
     assert_eq!(stages(&[path]), expected);
-    let plan = plan::test(&workspace(), &scope(&[path]));
-    let scenarios = plan.iter().find(|stage| stage.name == "sim scenarios").expect("scenarios are selected");
-    assert_eq!(scenarios.args.last().map(String::as_str), Some("thrift::"));
+    assert_eq!(Vec::from_iter(scope(&[path]).scenarios), ["thrift"]);
 }
 
 #[test]
-fn a_core_crate_selects_all_scenarios_and_checks() {
-    let scope = scope(&["node/frontends/thrift/src/lib.rs", "cluster/src/lib.rs"]);
-    assert!(scope.scenarios.all && scope.checks.all && scope.compatibility && scope.instructions);
-    assert!(scope.packages.contains("weft-frontend-http"));
-    assert!(!scope.packages.contains("weft-fuzz"));
+fn an_area_includes_checks_that_ci_does_not_run() -> Result<()> {
+    let in_ci = Scope::sample(&workspace())?.checks;
+    for (path, check) in [("node/console/src/lib.rs", "console"), ("node/src/kubernetes/mod.rs", KUBERNETES)] {
+        assert!(scope(&[path]).checks.contains(&check) && !in_ci.contains(&check), "{path}");
+    }
+    Ok(())
+}
+
+#[test]
+fn kafka_groups_do_not_rebuild_tls_or_storage() {
+    let scope = scope(&["cluster/events/src/kafka_group/join.rs"]);
+    assert!(scope.packages.contains("weft-shard") && scope.checks.contains(&"kafka"));
+    assert!(!scope.packages.contains("weft-tls") && !scope.packages.contains("weft-storage"));
 }
 
 #[test]
 fn a_dev_dependency_selects_only_the_tests_that_use_it() {
-    let expected = ["build binaries", "build tests", "clippy", "doc tests", "unit weft-cluster", "unit weft-fuzz"];
-    assert_eq!(stages(&["fuzz/golden/card.bin"]), expected);
+    let scope = scope(&["fuzz/golden/card.bin"]);
+    assert!(scope.packages.contains("weft-batch") && !scope.packages.contains("weft-bench"));
+    assert!(scope.checks.is_empty() && scope.scenarios.is_empty() && !scope.compatibility);
 }
 
 #[test]
-fn the_command_line_selects_checks_but_no_simulation() {
-    let scope = scope(&["cli/src/main.rs"]);
-    assert!(scope.checks.all && scope.scenarios.is_empty() && !scope.instructions);
+fn a_check_or_scenario_selects_itself_and_the_shared_harness_selects_all() {
+    assert_eq!(scope(&["e2e/src/tls/rollover.rs", "e2e/src/tls.rs"]).checks, ["tls"]);
+    assert_eq!(scope(&["e2e/src/report.rs"]).checks.len(), CHECKS.len());
+    assert_eq!(Vec::from_iter(scope(&["sim-tests/tests/sim/kafka/mod.rs"]).scenarios), ["kafka"]);
+    assert!(scope(&["sim-tests/src/lib.rs"]).scenarios.len() > 40);
 }
 
 #[test]
-fn the_manual_selects_the_tests_that_read_it() {
-    let scope = scope(&["docs/start/overview.md"]);
-    assert!(scope.packages.all && scope.scenarios.is_empty());
-    assert_eq!(Vec::from_iter(&scope.checks.names), ["command-line"]);
+fn a_whole_check_replaces_its_parts() {
+    assert_eq!(scope(&["proto/schemas/src/lib.rs", "node/broker/src/lib.rs"]).checks, ["behaviour", "work"]);
+}
+
+#[test]
+fn a_page_selects_its_commands_and_the_tests_that_read_it() {
+    let expected = ["build binaries", "build tests", "clippy", "e2e manual", "unit weft-cli", "unit weft-node"];
+    assert_eq!(stages(&["docs/events/files.md"]), expected);
+    assert_eq!(Vec::from_iter(scope(&["docs/events/files.md", "docs/SUMMARY.md"]).pages), ["events/files"]);
 }
 
 #[test]
@@ -97,20 +93,41 @@ fn a_file_that_no_test_reads_builds_nothing() {
 }
 
 #[test]
-fn an_unknown_or_global_file_selects_everything() {
+fn an_unknown_or_global_file_selects_all_of_ci() -> Result<()> {
+    let sample = Scope::sample(&workspace())?;
     for path in ["Cargo.lock", ".ci/run", "nodes/new.rs", "docs.rs", "stand-ins/base2histogram/src/lib.rs"] {
-        assert_eq!(scope(&[path]), Scope::everything(), "{path}");
+        assert_eq!(scope(&[path]), sample, "{path}");
+    }
+    Ok(())
+}
+
+#[test]
+fn every_crate_has_an_area() {
+    for package in workspace().packages {
+        let (_, path) = area_of(&package.directory).unwrap_or_else(|| panic!("{} has no area", package.name));
+        // These directories are crates themselves, so a crate below them must not inherit their area.
+        assert!(path == package.directory || !["node", "proto"].contains(&path), "{} has no area", package.name);
     }
 }
 
 #[test]
-fn the_tables_name_existing_scenarios_and_checks() {
-    for module in NARROW_PACKAGES.iter().flat_map(|(_, modules, _)| *modules) {
-        let path = root().join("sim-tests/tests/sim").join(module);
-        assert!(path.with_extension("rs").exists() || path.join("mod.rs").exists(), "{module}");
+fn the_tables_name_existing_paths_scenarios_and_packages() -> Result<()> {
+    let workspace = workspace();
+    let modules = scenarios::modules()?;
+    for area in AREAS.iter().chain([&SAMPLE]) {
+        for path in area.paths {
+            assert!(root().join(path).exists(), "{path}");
+        }
+        for module in area.scenarios.split_whitespace() {
+            assert!(module == ALL || modules.contains(module), "{module}");
+        }
+        for name in area.readers {
+            assert_eq!(workspace.find(name)?.name, *name);
+        }
     }
-    let of_packages = NARROW_PACKAGES.iter().flat_map(|(.., checks)| *checks);
-    for name in of_packages.chain(DATA_PATHS.iter().flat_map(|(.., checks)| *checks)) {
-        assert!(e2e_checks::CHECKS.iter().any(|check| check.name == *name), "{name}");
+    for check in CHECKS.iter().chain(&crate::stages::e2e_checks::LONG_CHECKS) {
+        let module = root().join("e2e/src").join(check.module);
+        assert!(module.is_dir() || module.with_extension("rs").exists(), "{}", check.module);
     }
+    Ok(())
 }

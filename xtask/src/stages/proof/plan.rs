@@ -1,0 +1,112 @@
+//! The stages of `cargo xtask proof`, each with its inputs. Prerequisites precede the stages that require them.
+
+use anyhow::Result;
+
+use crate::stages::e2e_checks::{CHECKS, Check, LONG_CHECKS, LONG_FAULTS};
+use crate::stages::inputs::Inputs;
+use crate::stages::plan::{self, BUILD_BINARIES, TOOLS, xtask};
+use crate::stages::stage::Load::{Exclusive, Heavy, Light};
+use crate::stages::stage::Stage;
+use crate::stages::{kafka_clients, scenarios, sdks};
+
+const RELEASE: &str = "release";
+const PREVIOUS_RELEASES: &str = "previous releases";
+const LONG_MINUTES: u64 = 120;
+
+/// Returns the long versions of the checks, and each check with each of its injected faults.
+pub(super) fn stages(first_seed: u64, seed_minutes: u32) -> Result<Vec<Stage>> {
+    let languages = sdks::SDKS.map(|(language, _)| language);
+    let mut stages = vec![plan::build_binaries(), plan::build_tests([scenarios::PACKAGE]), plan::tools([])];
+    stages.extend(languages.map(sdks::build));
+    stages.push(kafka_clients::build(&languages));
+
+    stages.extend(end_to_end());
+    stages.extend(simulation(first_seed, seed_minutes)?);
+    stages.extend(artifacts());
+    stages.extend(LONG_CHECKS.iter().flat_map(system));
+    Ok(stages)
+}
+
+fn simulation(first_seed: u64, seed_minutes: u32) -> Result<Vec<Stage>> {
+    let simulator = Inputs { excluded: vec![scenarios::DIRECTORY.into()], ..Inputs::new(&[scenarios::PACKAGE], &[]) };
+    let [mut seeds, determinism] = plan::seeds(first_seed, u64::MAX);
+    // The number of seeds depends on the CPU time that the stage gets.
+    seeds.load = Exclusive;
+    seeds.args.extend(["--minutes".into(), seed_minutes.to_string()]);
+    let seeds = seeds.timeout_minutes(u64::from(seed_minutes) + 15);
+    let mut stages = vec![seeds.inputs(simulator.clone()), determinism.inputs(simulator)];
+
+    for module in scenarios::modules()? {
+        let mut stage = plan::scenarios([module.as_str()]).variable("WEFT_SIM_SEEDS", "all");
+        stage.name = format!("{} {module}", stage.name);
+        stage.args.push(scenarios::INCLUDE_IGNORED.into());
+        // Modules use each other's fixtures, so each depends on all.
+        stages.push(stage.timeout_minutes(LONG_MINUTES).inputs(Inputs::new(&[scenarios::PACKAGE], &[])));
+    }
+    let fault = plan::instruction_counts().with_fault("slower", "instructions, up from");
+    stages.push(fault.inputs(Inputs::new(&[], &["bench/src/check"])));
+    Ok(stages)
+}
+
+fn end_to_end() -> Vec<Stage> {
+    let mut stages: Vec<Stage> = CHECKS.iter().flat_map(|check| with_faults(plan::e2e(check.args), check)).collect();
+    let variant = |name: &str, args: &str, load| {
+        Stage { name: format!("e2e {name}"), load, ..plan::e2e(args) }.inputs(product_and_checks(&[]))
+    };
+    stages.extend([
+        variant("large upload", "http --upload-mib 1024", Heavy),
+        variant("backup to moto", "backup --moto", Heavy),
+        variant("franz-go tests", "kafka --only franz-go", Heavy),
+        variant("connect pipeline", "kafka --only connect", Heavy),
+    ]);
+    let long_fault = |name| variant(name, &format!("faults --only {name}"), Exclusive).timeout_minutes(LONG_MINUTES);
+    stages.extend(LONG_FAULTS.map(long_fault));
+
+    let [build, check] = plan::kubernetes();
+    stages.extend([build.inputs(Inputs::new(&["weft-cli"], &[])), check.inputs(product_and_checks(&[]))]);
+    stages
+}
+
+fn artifacts() -> Vec<Stage> {
+    let long = |name, args: &[&str]| xtask(name, Exclusive, args).timeout_minutes(LONG_MINUTES);
+    let release = Inputs::new(&["weft-cli"], &["deploy", "xtask/src/release", "LICENSE"]);
+    let install = Inputs { uses_commit: true, ..Inputs::new(&["weft-cli", "quickstart"], &["xtask/src/install.rs"]) };
+    vec![
+        xtask("book", Light, &["step", "book"]).inputs(Inputs::new(&[], &["docs"])),
+        long(RELEASE, &["release"]).inputs(release.clone()),
+        xtask("package", Light, &["step", "package"]).needs(RELEASE).inputs(release.clone()),
+        long("reproducible image", &["step", "image-twice"]).needs(RELEASE).inputs(release),
+        long("install", &["install-check"]).inputs(install),
+        long(PREVIOUS_RELEASES, &["step", "previous-releases"]),
+    ]
+}
+
+fn system(check: &Check) -> Vec<Stage> {
+    let stage = xtask(&format!("system {}", check.args), check.load, &["step", "e2e", check.args]);
+    let stage = stage.timeout_minutes(LONG_MINUTES).needs(BUILD_BINARIES).after(TOOLS);
+    let stage = match check.args {
+        "containers" | "kubernetes" => stage.needs(RELEASE),
+        "upgrade" => stage.needs(PREVIOUS_RELEASES),
+        _ => stage,
+    };
+    with_faults(stage, check)
+}
+
+fn with_faults(stage: Stage, check: &Check) -> Vec<Stage> {
+    let faulty = check.faults.iter().map(|(fault, failure)| stage.with_fault(fault, failure).inputs(check_alone(check)));
+    std::iter::once(stage.clone().inputs(product_and_checks(check.reads))).chain(faulty).collect()
+}
+
+fn product_and_checks(reads: &[&str]) -> Inputs {
+    let mut inputs = Inputs::new(&["weft-cli", "weft-e2e", "hello", "quickstart"], reads);
+    // Several checks install their Node.js packages with this script.
+    inputs.paths.push("examples/tools.py".into());
+    inputs
+}
+
+/// An injected fault tests the check, not the product. It depends only on the check, the shared harness and the client programs.
+fn check_alone(check: &Check) -> Inputs {
+    let others = CHECKS.iter().chain(&LONG_CHECKS).filter(|other| other.module != check.module);
+    let excluded = others.flat_map(|other| [format!("e2e/src/{}", other.module), format!("e2e/src/{}.rs", other.module)]);
+    Inputs { excluded: excluded.collect(), ..Inputs::new(&[], &[&["e2e"], check.reads].concat()) }
+}

@@ -1,0 +1,83 @@
+//! Which stages of `proof` run again after a change, and what the record keeps.
+
+use super::*;
+use crate::stages::plan::tests::assert_well_formed;
+
+fn stages() -> Vec<Stage> {
+    plan::stages(0, 15).expect("the scenarios are listed")
+}
+
+fn named(name: &str) -> Stage {
+    stages().into_iter().find(|stage| stage.name == name).expect("the stage exists")
+}
+
+fn tree(files: &[(&str, &str)]) -> TreeSnapshot {
+    let files = files.iter().map(|(path, digest)| ((*path).to_owned(), (*digest).to_owned())).collect();
+    TreeSnapshot { files, uncommitted: Default::default(), environment: String::new() }
+}
+
+fn record() -> Result<(PassRecord, tempfile::TempDir)> {
+    let directory = tempfile::tempdir()?;
+    Ok((PassRecord::open(Workspace::load()?, directory.path().join("record"))?, directory))
+}
+
+#[test]
+fn the_plan_is_well_formed() -> Result<()> {
+    assert_well_formed(&stages())
+}
+
+#[test]
+fn a_change_invalidates_only_the_stages_that_depend_on_it() -> Result<()> {
+    let workspace = Workspace::load()?;
+    let names = ["e2e work", "e2e work break tick", "e2e command-line", "sim seeds", "release", "book"];
+    for (file, expected) in [
+        ("node/shard/src/lib.rs", &["e2e work", "e2e command-line", "sim seeds", "release"][..]),
+        ("Cargo.lock", &["e2e work", "e2e command-line", "sim seeds", "release"]),
+        ("cli/src/main.rs", &["e2e work", "e2e command-line", "release"]),
+        ("e2e/src/work/timers.rs", &["e2e work", "e2e work break tick", "e2e command-line"]),
+        ("e2e/src/report.rs", &["e2e work", "e2e work break tick", "e2e command-line"]),
+        ("e2e/src/tls.rs", &["e2e work", "e2e command-line"]),
+        ("docs/start/overview.md", &["e2e command-line", "book"]),
+        ("sim-tests/tests/sim/work.rs", &[]),
+        ("CHANGELOG.md", &[]),
+    ] {
+        let hash = |digest, name| tree(&[(file, digest)]).hash(&workspace, &named(name));
+        let invalidated: Vec<&str> = names.into_iter().filter(|name| hash("old", name) != hash("new", name)).collect();
+        assert_eq!(invalidated, expected, "{file}");
+    }
+    Ok(())
+}
+
+#[test]
+fn other_seeds_and_an_uncommitted_install_do_not_count() -> Result<()> {
+    let workspace = Workspace::load()?;
+    let committed = tree(&[("cli/src/main.rs", "a")]);
+    let other_seeds = plan::stages(500, 15)?.into_iter().find(|stage| stage.name == "sim seeds").context("no seeds")?;
+    assert_ne!(committed.hash(&workspace, &named("sim seeds")), committed.hash(&workspace, &other_seeds));
+
+    let edited = TreeSnapshot { uncommitted: ["cli/src/main.rs".to_owned()].into(), ..tree(&[("cli/src/main.rs", "a")]) };
+    assert_ne!(committed.hash(&workspace, &named("install")), edited.hash(&workspace, &named("install")));
+    assert_eq!(committed.hash(&workspace, &named("release")), edited.hash(&workspace, &named("release")));
+    Ok(())
+}
+
+#[test]
+fn only_a_pass_on_unchanged_inputs_is_recorded_and_a_failure_withdraws_it() -> Result<()> {
+    let (record, _directory) = record()?;
+    let stage = named("book");
+    let old = tree(&[("docs/a.md", "old")]);
+    let new = tree(&[("docs/a.md", "new")]);
+
+    record.update(&stage, &Outcome::Passed, &old, &new)?;
+    record.update(&stage, &Outcome::Skipped("no mdbook".into()), &old, &old)?;
+    assert!(!record.has_passed(&old, &stage) && !record.has_passed(&new, &stage));
+
+    record.update(&stage, &Outcome::Passed, &old, &old)?;
+    assert!(record.has_passed(&old, &stage) && !record.has_passed(&new, &stage));
+    let stages = [named("build binaries"), stage.clone(), named("release")];
+    assert_eq!(record.report(&old, &stages), "\n1 of 2 stages of proof have not passed on the current code:\n  release\n");
+
+    record.update(&stage, &Outcome::Failed("exit status 1".into()), &old, &old)?;
+    assert!(!record.has_passed(&old, &stage));
+    Ok(())
+}
