@@ -6,7 +6,7 @@ use weft_control::metadata::access as backend;
 use weft_proto::v1;
 use weft_proto::v1::access_server::{self, AccessServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Access`. Cheap to clone.
 #[derive(Clone)]

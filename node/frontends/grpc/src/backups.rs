@@ -6,7 +6,7 @@ use weft_control::metadata::backups::BackupAdmin;
 use weft_proto::v1;
 use weft_proto::v1::backups_server::{self, BackupsServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Backups`. Cheap to clone.
 #[derive(Clone)]

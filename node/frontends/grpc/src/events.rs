@@ -51,7 +51,7 @@ impl events_server::Events for EventsService {
         let caller = weft_api::caller(&request);
         Ok(Response::new(ResponseStream::of(|responses| async move {
             if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {
-                // A client that has gone does not want to know.
+                // Sending fails only if the client has disconnected.
                 let _ = responses.send(Err(status)).await;
             }
         })))
@@ -110,16 +110,17 @@ impl events_server::Events for EventsService {
 
 /// A session's responses. The reader of this stream drives the session, which saves a task and a wake-up per response.
 pub struct ResponseStream<T> {
-    /// `None` once it has ended.
+    /// `None` once the session has finished.
     session: Option<BoxFuture<'static, ()>>,
-    /// One that gives others a turn goes on after that, however many of its answers are read before.
+    /// Keeps a session that has yielded from resuming before other tasks have run, however often this stream is polled.
     subtask: Subtask,
     responses: mpsc::Receiver<Result<T, Status>>,
 }
 
 impl<T> ResponseStream<T> {
-    /// The answers that a session sends to what it is given, until it ends.
-    fn of<S: Future<Output = ()> + Send + 'static>(
+    /// Creates a stream of the responses that `session` sends to its channel. The stream ends when the session
+    /// finishes.
+    fn of/*=>from_session*/<S: Future<Output = ()> + Send + 'static>(
         session: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> S,
     ) -> ResponseStream<T> {
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
@@ -141,7 +142,7 @@ impl<T> Stream for ResponseStream<T> {
         }
         match self.responses.try_recv() {
             Ok(response) => Poll::Ready(Some(response)),
-            // Nobody else sends: the session has said what wakes it.
+            // Only the session sends to the channel, and polling it has already registered the waker.
             Err(TryRecvError::Empty) => Poll::Pending,
             Err(TryRecvError::Disconnected) => Poll::Ready(None),
         }
@@ -155,8 +156,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_session_goes_on_while_its_answers_are_read() {
-        let answers = ResponseStream::of(|responses| async move {
+    async fn reading_responses_drives_the_session() {
+        let stream = ResponseStream::of(|responses| async move {
             for number in 0..3 * RESPONSES_WAITING_MAX {
                 responses.send(Ok(number)).await.expect("they are read");
                 if number % 5 == 0 {
@@ -164,23 +165,23 @@ mod tests {
                 }
             }
         });
-        let read: Vec<usize> = answers.map(|answer| answer.expect("no error is sent")).collect().await;
+        let read: Vec<usize> = stream.map(|response| response.expect("no error is sent")).collect().await;
         assert_eq!(read, (0..3 * RESPONSES_WAITING_MAX).collect::<Vec<_>>());
     }
 
     #[tokio::test]
-    async fn a_session_that_gives_others_a_turn_does_not_go_on_before() {
-        let mut answers = ResponseStream::of(|responses| async move {
+    async fn yielding_session_resumes_only_after_other_tasks() {
+        let mut stream = ResponseStream::of(|responses| async move {
             for number in 0..2 {
                 responses.send(Ok(number)).await.expect("they are read");
                 tokio::task::yield_now().await;
             }
         });
-        let mut read = || answers.next().now_or_never().flatten().and_then(Result::ok);
+        let mut read = || stream.next().now_or_never().flatten().and_then(Result::ok);
         assert_eq!((read(), read()), (Some(0), None));
         tokio::task::yield_now().await;
         assert_eq!((read(), read()), (Some(1), None));
         tokio::task::yield_now().await;
-        assert!(answers.next().await.is_none(), "it has ended");
+        assert!(stream.next().await.is_none(), "it has ended");
     }
 }

@@ -6,7 +6,7 @@ use weft_control::metadata::handlers as backend;
 use weft_proto::v1;
 use weft_proto::v1::handlers_server::{self, HandlersServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Handlers`. Cheap to clone.
 #[derive(Clone)]

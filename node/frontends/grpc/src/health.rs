@@ -42,7 +42,8 @@ impl HealthService {
         HealthServer::new(self.clone())
     }
 
-    /// Empty: this node. A user's service serves while it has an instance that may be called.
+    /// Returns the status of `service`. The empty name means this node. A user's service is serving if it has a healthy
+    /// instance whose home node is usable.
     fn status(&self, namespace: &str, service: &str) -> ServingStatus {
         let view = self.view.borrow();
         let serves = if service.is_empty() || builtin::is_service(service) {
@@ -59,7 +60,7 @@ impl HealthService {
         }
     }
 
-    /// The status at once, then at each change of it.
+    /// Streams the current status, then every change.
     fn watch(self, namespace: String, service: String) -> BoxStream<'static, Result<HealthCheckResponse, Status>> {
         let mut view = self.view.clone();
         view.mark_changed();
@@ -72,7 +73,8 @@ impl HealthService {
                 loop {
                     let drains = async {
                         health.draining.cancelled().await;
-                        // It drains for good: told once, by the first round after it.
+                        // Draining is permanent. Once it has been reported, this branch must stay pending, or the loop
+                        // would spin.
                         if last == Some(ServingStatus::NotServing) || last == Some(ServingStatus::ServiceUnknown) {
                             std::future::pending::<()>().await;
                         }
@@ -94,7 +96,7 @@ impl HealthService {
     }
 }
 
-/// The namespace that a request names.
+/// Returns the namespace in the request's metadata, or an empty string.
 pub(super) fn namespace<T>(request: &Request<T>) -> String {
     request.metadata().get(NAMESPACE).and_then(|name| name.to_str().ok()).unwrap_or("").to_owned()
 }
@@ -179,7 +181,7 @@ mod tests {
         assert_eq!(status("weft.v1.Events"), ServingStatus::Serving);
         assert_eq!(status("weft.v1.Nothing"), ServingStatus::ServiceUnknown);
         assert_eq!(status("shop.Other"), ServingStatus::ServiceUnknown);
-        assert_eq!(status("shop.Cart"), ServingStatus::NotServing, "one is ill, the other's home is gone");
+        assert_eq!(status("shop.Cart"), ServingStatus::NotServing, "one instance is unhealthy, the other's home is gone");
         assert_eq!(health.status("other", "shop.Cart"), ServingStatus::ServiceUnknown);
 
         let mut watched = health.clone().watch(String::new(), "shop.Cart".into());
@@ -189,7 +191,7 @@ mod tests {
         sender.send_replace(view(&[(1, true)]));
         assert_eq!(next(), Some(Some(ServingStatus::Serving)));
         sender.send_replace(view(&[(1, true), (1, false)]));
-        assert_eq!(next(), None, "nothing has changed for it");
+        assert_eq!(next(), None, "the status is unchanged");
         draining.cancel();
         assert_eq!(next(), Some(Some(ServingStatus::NotServing)));
         assert_eq!(next(), None);

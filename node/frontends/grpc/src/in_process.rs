@@ -14,7 +14,7 @@ use super::proxy::GrpcProxy;
 
 /// Returns a channel that serves Weft's own services from `routes` and all others through `proxy`. Each request carries its `Caller`
 /// in its extensions.
-pub fn answering(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
+pub fn answering/*=>channel*/(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
     let routes = routes.prepare();
     GrpcChannel::new(service_fn(move |request: Request<Body>| {
         let mut routes = routes.clone();
@@ -22,21 +22,21 @@ pub fn answering(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> Grp
         let access = access.clone();
         async move {
             let path = request.uri().path().to_owned();
-            let left = http2::grpc_timeout(request.headers());
+            let timeout = http2::grpc_timeout(request.headers());
             let caller = request.extensions().get().cloned().unwrap_or_else(Caller::anonymous);
             if builtin::is_own(&path) {
-                if let Err(refusal) = builtin::check_known(&access, &caller, &path) {
-                    return Ok(weft_api::status(refusal).into_http());
+                if let Err(error) = builtin::check_known(&access, &caller, &path) {
+                    return Ok(weft_api::status(error).into_http());
                 }
-                let answering = routes.call(request);
-                let Ok(answer) = match left {
-                    None => answering.await,
-                    Some(left) => match tokio::time::timeout(left, answering).await {
-                        Ok(answer) => answer,
+                let pending = routes.call(request);
+                let Ok(response) = match timeout {
+                    None => pending.await,
+                    Some(timeout) => match tokio::time::timeout(timeout, pending).await {
+                        Ok(response) => response,
                         Err(_) => return Ok(builtin::late().into_http()),
                     },
                 };
-                return Ok(builtin::explained(answer, &path));
+                return Ok(builtin::explained(response, &path));
             }
             Ok(proxy.answer(request, caller).await)
         }

@@ -1,6 +1,17 @@
 //! The gRPC frontend: the services of `weft.v1`, health checking, reflection, and the proxy for users' gRPC services.
 //!
-//! Each service translates its requests into calls to the broker, the control plane or the mesh. Connections belong to `weft-listener`.
+//! - Each `*Service` type implements one generated tonic trait. It translates requests into calls to the broker or the
+//!   control plane, and converts their errors with `weft_api::status`.
+//! - [`proxy::GrpcProxy`] passes calls for users' services to the mesh without decoding their messages.
+//! - [`in_process`] offers both to other frontends, which is how JSON requests reach gRPC services.
+//!
+//! Connections belong to `weft-listener`, which authenticates each request and attaches its `Caller`. A request without
+//! one is anonymous. Authorization is done by the broker, the control plane and the mesh, so that it is the same for
+//! every protocol.
+//!
+//! Requests run on the client workers. A request's future is dropped when its client resets the stream, so it can be
+//! cancelled at any `await`. A subscription runs in its own task, while a publish stream is driven by the reader of its
+//! responses. Watches, taps and reflection streams end when the node's `stop` token is cancelled.
 
 pub mod access;
 pub mod backups;

@@ -6,7 +6,7 @@ use weft_control::metadata::schedules as backend;
 use weft_proto::v1;
 use weft_proto::v1::schedules_server::{self, SchedulesServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Schedules`. Cheap to clone.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use weft_control::metadata::schemas as backend;
 use weft_proto::v1;
 use weft_proto::v1::schemas_server::{self, SchemasServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Schemas`. Cheap to clone.
 #[derive(Clone)]

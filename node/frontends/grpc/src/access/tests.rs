@@ -1,4 +1,4 @@
-//! Who may do what at a node that enforces it, from the token to the end of a stream.
+//! Tests of access control on a node that enforces it, from creating a token to terminating a stream.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -22,14 +22,14 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, SubscribeOpen, Su
 
 use super::*;
 
-struct House {
+struct House/*=>TestFrontend*/ {
     node: TestNode,
     sessions: SessionManager,
     backend: backend::AccessAdmin,
     admin: Caller,
 }
 
-/// A node with the topic `t`.
+/// Starts a node with the topic `t`.
 async fn open() -> House {
     let node = guarded_node(&MemoryDisk::default()).await;
     node.topic(1).await;
@@ -52,13 +52,13 @@ async fn open() -> House {
 }
 
 impl House {
-    /// Lets somebody do something with topics like this one.
+    /// Grants principal `to` the permission `allows` on topics that match `topic`.
     async fn allow(&self, to: &str, allows: Permission, topic: &str) {
         let name = format!("{to}-{}", allows as i32);
         let topics = vec![topic.to_owned()];
         let role = v1::Role { name: name.clone(), allows: vec![allows.into()], topics, ..v1::Role::default() };
-        self.backend.set_role(&self.admin, role).await.expect("a good role");
-        self.backend.grant(&self.admin, v1::Grant { role: name, to: to.into() }, false).await.expect("it is there");
+        self.backend.set_role(&self.admin, role).await.expect("the role is valid");
+        self.backend.grant(&self.admin, v1::Grant { role: name, to: to.into() }, false).await.expect("the role exists");
     }
 
     async fn publish(&self, caller: &Caller) -> Result<(), Error> {
@@ -70,50 +70,50 @@ impl House {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_opens_what_its_roles_allow_until_it_is_revoked() {
-    let house = open().await;
+async fn token_has_permissions_of_its_roles_until_revoked() {
+    let frontend = open().await;
     let request = v1::CreateTokenRequest { principal: "alice".into(), ..v1::CreateTokenRequest::default() };
-    let made = house.backend.create_token(&house.admin, request).await.expect("a token");
-    let registry = house.node.registry.view().borrow().registry.clone();
-    let alice = Token::read(&made.text).expect("its form is right").holder(&registry).expect("it is known");
-    let denied = house.publish(&alice).await.expect_err("she has no role");
+    let created = frontend.backend.create_token(&frontend.admin, request).await.expect("a token");
+    let registry = frontend.node.registry.view().borrow().registry.clone();
+    let alice = Token::read(&created.text).expect("the token is well-formed").holder(&registry).expect("the token is registered");
+    let denied = frontend.publish(&alice).await.expect_err("alice has no role");
     assert_eq!(denied.code(), ErrorCode::PermissionDenied, "{}", denied.message);
-    house.allow("alice", Permission::Publish, "t*").await;
-    house.publish(&alice).await.expect("she may");
-    assert_eq!(house.publish(&Caller::anonymous()).await.expect_err("who?").code(), ErrorCode::Unauthenticated);
-    let refused = house.backend.tokens(&alice).await.expect_err("that is for administrators");
-    assert_eq!(refused.code(), ErrorCode::PermissionDenied);
-    let id = made.token.expect("it is there").id;
-    house.backend.revoke_token(&house.admin, id, false).await.expect("it is there");
-    assert_eq!(house.publish(&alice).await.expect_err("it is revoked").code(), ErrorCode::Unauthenticated);
+    frontend.allow("alice", Permission::Publish, "t*").await;
+    frontend.publish(&alice).await.expect("alice may publish");
+    assert_eq!(frontend.publish(&Caller::anonymous()).await.expect_err("the caller is anonymous").code(), ErrorCode::Unauthenticated);
+    let error = frontend.backend.tokens(&alice).await.expect_err("only administrators may list tokens");
+    assert_eq!(error.code(), ErrorCode::PermissionDenied);
+    let id = created.token.expect("the token exists").id;
+    frontend.backend.revoke_token(&frontend.admin, id, false).await.expect("the token exists");
+    assert_eq!(frontend.publish(&alice).await.expect_err("the token is revoked").code(), ErrorCode::Unauthenticated);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_subscription_ends_when_its_role_is_taken_away() {
-    let house = open().await;
-    house.allow("bob", Permission::Subscribe, "t").await;
+async fn subscription_ends_when_role_is_revoked() {
+    let frontend = open().await;
+    frontend.allow("bob", Permission::Subscribe, "t").await;
     let bob = Caller::proven("bob", Proof::Certificate);
     let open = SubscribeOpen { topic: "t".into(), ..SubscribeOpen::default() };
     let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
     let requests = futures::stream::iter([Ok::<_, Error>(open)]).chain(futures::stream::pending());
-    let (responses, mut answers) = mpsc::channel(4);
-    let sessions = house.sessions.clone();
+    let (responses, mut received) = mpsc::channel(4);
+    let sessions = frontend.sessions.clone();
     let caller = bob.clone();
-    let served = tokio::spawn(async move { sessions.subscribe(caller, requests, &responses).await });
-    answers.recv().await.expect("it is opened").expect("he may");
+    let subscription = tokio::spawn(async move { sessions.subscribe(caller, requests, &responses).await });
+    received.recv().await.expect("a response").expect("bob may subscribe");
     let grant = v1::Grant { role: "bob-2".into(), to: "bob".into() };
-    house.backend.grant(&house.admin, grant, true).await.expect("he has it");
-    let ended = timeout(Duration::from_secs(60), served).await.expect("it ends by itself").expect("it does not panic");
-    assert_eq!(ended.expect_err("he is told").code(), ErrorCode::PermissionDenied);
+    frontend.backend.grant(&frontend.admin, grant, true).await.expect("bob has the role");
+    let ended = timeout(Duration::from_secs(60), subscription).await.expect("the subscription ends").expect("no panic");
+    assert_eq!(ended.expect_err("the subscription fails").code(), ErrorCode::PermissionDenied);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_no_listener_has_named_may_nothing() {
-    let house = open().await;
-    let mut client = AccessClient::new(connect(AccessService::new(house.backend.clone()).service()).await);
-    let refused = client.list_roles(v1::ListRolesRequest::default()).await.expect_err("nobody asks");
-    assert_eq!(from_status(&refused).code(), ErrorCode::Unauthenticated);
+async fn rejects_request_without_caller() {
+    let frontend = open().await;
+    let mut client = AccessClient::new(connect(AccessService::new(frontend.backend.clone()).service()).await);
+    let error = client.list_roles(v1::ListRolesRequest::default()).await.expect_err("the request has no caller");
+    assert_eq!(from_status(&error).code(), ErrorCode::Unauthenticated);
     let role = v1::Role { name: "r".into(), allows: vec![Permission::Call.into()], ..v1::Role::default() };
-    let refused = client.set_role(role).await.expect_err("nobody asks");
-    assert_eq!(from_status(&refused).code(), ErrorCode::Unauthenticated);
+    let error = client.set_role(role).await.expect_err("the request has no caller");
+    assert_eq!(from_status(&error).code(), ErrorCode::Unauthenticated);
 }

@@ -13,7 +13,7 @@ use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
 use weft_telemetry::VERSION;
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Cluster`. Cheap to clone.
 #[derive(Clone)]

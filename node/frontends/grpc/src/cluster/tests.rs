@@ -1,4 +1,4 @@
-//! The service for operators, over a view of the tests.
+//! Tests of the `Cluster` service against a fake registry.
 
 mod grow;
 
@@ -30,7 +30,7 @@ use super::*;
 struct Fake {
     transfers: Mutex<Vec<(ShardId, NodeId)>>,
     missing: Mutex<Vec<(NodeId, String)>>,
-    /// As the replicas here know them.
+    /// Each shard's leader, as reported by this node's replicas.
     leaders: Mutex<BTreeMap<ShardId, Leader>>,
 }
 
@@ -120,8 +120,8 @@ async fn open() -> TestFrontend {
 impl TestFrontend {
     async fn transfer(&mut self, shard: u32, node: &str) -> Result<u64, v1::Error> {
         let request = v1::TransferShardRequest { shard, node: node.into() };
-        let answer = self.client.transfer_shard(request).await;
-        answer.map(|answer| answer.into_inner().epoch).map_err(|status| from_status(&status))
+        let response = self.client.transfer_shard(request).await;
+        response.map(|response| response.into_inner().epoch).map_err(|status| from_status(&status))
     }
 }
 
@@ -130,11 +130,11 @@ async fn shards_are_transferred_to_live_holders() {
     let mut frontend = open().await;
     let preferred =
         |frontend: &TestFrontend| frontend.registry.state.lock().shard(ShardId(0)).expect("a row").preferred;
-    assert_eq!(frontend.transfer(0, "n1").await, Ok(6), "it owns it already");
+    assert_eq!(frontend.transfer(0, "n1").await, Ok(6), "n1 is already the leader");
     assert_eq!(frontend.transfer(0, "n2").await, Ok(8));
-    assert_eq!(preferred(&frontend), 2, "the balancer of leaders leaves it there");
+    assert_eq!(preferred(&frontend), 2, "leader balancing must not undo the transfer");
     assert_eq!(frontend.transfer(0, "n1").await, Ok(6));
-    assert_eq!(preferred(&frontend), 1, "also where it is the owner");
+    assert_eq!(preferred(&frontend), 1, "the preference is set even if the node already leads");
     assert_eq!(*frontend.backend.transfers.lock(), [(ShardId(0), NodeId(2))]);
     frontend.registry.change(|view| {
         view.members.insert(NodeId(3), member(3, "n3", MemberState::Suspect));
@@ -145,16 +145,16 @@ async fn shards_are_transferred_to_live_holders() {
         (3, "n3", ErrorCode::FailedPrecondition, "its replicas are on n1, n2"),
         (0, "n3", ErrorCode::FailedPrecondition, "is not responding"),
     ] {
-        let refused = frontend.transfer(shard, node).await.expect_err(part);
-        assert!(refused.code() == code && refused.message.contains(part), "{refused:?}");
+        let error = frontend.transfer(shard, node).await.expect_err(part);
+        assert!(error.code() == code && error.message.contains(part), "{error:?}");
     }
 }
 
 #[tokio::test]
-async fn what_has_lost_its_majority_counts_as_led_by_nobody() {
+async fn groups_without_quorum_are_reported_leaderless() {
     let mut frontend = open().await;
     frontend.registry.change(|view| {
-        // The last to live: it has not heard yet that it leads nobody.
+        // The only surviving node has not yet noticed that it has lost its quorum.
         view.registry_leader = Some(NodeId(1));
         for node in [2, 3] {
             view.members.get_mut(&NodeId(node)).expect("a member").state = MemberState::Down;
@@ -165,32 +165,32 @@ async fn what_has_lost_its_majority_counts_as_led_by_nobody() {
     assert!(status.problems.iter().any(|problem| problem.contains("the registry has no leader")), "{status:?}");
 }
 
-/// Who has handed a shard over owns it no more, and a successor that has died of it never has.
+/// If the target of a leadership transfer dies, neither it nor the previous leader leads the shard.
 #[tokio::test]
-async fn a_shard_whose_successor_has_died_is_not_called_owned() {
+async fn shard_with_dead_successor_is_reported_leaderless() {
     let mut frontend = open().await;
     frontend.registry.change(|view| view.members.get_mut(&NodeId(3)).expect("a member").state = MemberState::Suspect);
     for (leader, owned) in [(Leader::Known(NodeId(2)), 4), (Leader::Known(NodeId(3)), 3), (Leader::Unknown, 3)] {
         frontend.backend.leaders.lock().insert(ShardId(1), leader);
         let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
         assert_eq!(status.shards_owned, owned, "{leader:?}");
-        let told = status.problems.iter().any(|problem| problem.contains("1 of 4 shards has no owner"));
-        assert_eq!(told, owned < 4, "{:?}", status.problems);
+        let reported = status.problems.iter().any(|problem| problem.contains("1 of 4 shards has no owner"));
+        assert_eq!(reported, owned < 4, "{:?}", status.problems);
     }
 }
 
-/// One that three nodes do not share bears no failure, although they could.
+/// A single voter tolerates no failure, although three nodes could tolerate one.
 #[tokio::test]
 async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
     let mut frontend = open().await;
     (1..=3).for_each(|id| frontend.upgrade(id));
-    frontend.finalize().await.expect("all know the level");
+    frontend.finalize().await.expect("all nodes support the level");
     frontend.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1] }));
     frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.registry_voters, status.registry_failures_max), (1, 0));
-    let told = |problem: &String| problem.contains("the registry cannot tolerate another failure: 1 of 3 nodes vote");
-    assert!(status.problems.iter().any(told), "{:?}", status.problems);
+    let reported = |problem: &String| problem.contains("the registry cannot tolerate another failure: 1 of 3 nodes vote");
+    assert!(status.problems.iter().any(reported), "{:?}", status.problems);
 }
 
 #[tokio::test]
@@ -226,7 +226,7 @@ async fn the_cluster_is_described() {
     };
     full(&mut frontend, true);
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
-    assert!(!status.healthy && status.shards_underreplicated > 0, "its replicas take nothing");
+    assert!(!status.healthy && status.shards_underreplicated > 0, "replicas on a full disk accept no writes");
     assert!(status.problems.iter().any(|problem| problem.contains("the disk of n2 is full")), "{:?}", status.problems);
     full(&mut frontend, false);
     let fenced = |frontend: &mut TestFrontend, count| {
@@ -240,7 +240,7 @@ async fn the_cluster_is_described() {
     *frontend.backend.missing.lock() = vec![(NodeId(2), "certificate expired".into())];
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
     assert_eq!(status.problems, ["n1 has no link with n2, although other nodes do: certificate expired"]);
-    // Its links say that it is dead; others reach it.
+    // This node's link declares n2 dead, but other nodes reach it.
     frontend.registry.change(|view| {
         view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Down;
         view.cut_off.insert(NodeId(2));
@@ -253,7 +253,7 @@ async fn the_cluster_is_described() {
     });
     frontend.backend.missing.lock().clear();
 
-    // A node with a new folder: gossip still knows the old one, which is dead.
+    // n3 rejoins with a new data directory, and so a new ID. Gossip still lists the old ID as down.
     let node = NodeRecord { id: 33, name: "n3".into(), ..record(33) };
     frontend.registry.run(Command::RegisterNode(RegisterNode { node: Some(node) }));
     frontend.registry.change(|view| {
@@ -267,7 +267,7 @@ async fn the_cluster_is_described() {
     assert_eq!(
         seen,
         [(1, alive, true, 4), (2, alive, true, 0), (33, down, false, 0)],
-        "a seat that is not filled does not vote"
+        "the new node does not inherit the old node's vote"
     );
     assert_eq!(members[0].replicas, 4);
     let why = v1::ListDecisionsRequest { about: "n2".into(), ..Default::default() };
@@ -278,7 +278,7 @@ async fn the_cluster_is_described() {
 }
 
 #[tokio::test]
-async fn of_an_event_is_told_what_groups_have_made_of_it() {
+async fn explains_state_of_event_in_each_group() {
     let mut frontend = open().await;
     let name = "orders".into();
     let partitions = 1;
@@ -288,17 +288,17 @@ async fn of_an_event_is_told_what_groups_have_made_of_it() {
     let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ack_deadline_ms: 0 };
     frontend.registry.run(Command::CreateGroup(group));
     let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
-    let told = frontend.client.list_decisions(why).await.expect("decisions").into_inner().now;
-    let wanted =
+    let lines = frontend.client.list_decisions(why).await.expect("decisions").into_inner().now;
+    let expected =
         ["orders/0/3 is stored", "group billing has not handled it: the group has no consumers", "orders/0/3 is well"];
-    assert_eq!(told, wanted);
+    assert_eq!(lines, expected);
     let why = v1::ListDecisionsRequest { about: "bills/0/3".into(), ..Default::default() };
-    let refused = frontend.client.list_decisions(why).await.map(drop).expect_err("there is no such topic");
-    assert_eq!(from_status(&refused).code(), ErrorCode::UnknownTopic);
+    let status = frontend.client.list_decisions(why).await.map(drop).expect_err("there is no such topic");
+    assert_eq!(from_status(&status).code(), ErrorCode::UnknownTopic);
 }
 
 #[tokio::test]
-async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
+async fn node_without_registry_returns_not_ready() {
     let mut frontend = open().await;
     let registry = Arc::new(frontend.registry.state.lock().clone());
     frontend.registry.change(|view| view.registry = Arc::default());
@@ -308,8 +308,8 @@ async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
     };
     not_ready(frontend.client.list_members(v1::ListMembersRequest {}).await.map(drop).expect_err("members"));
     not_ready(frontend.client.get_status(v1::GetStatusRequest {}).await.map(drop).expect_err("a status"));
-    frontend.client.get_version(v1::GetVersionRequest {}).await.expect("it knows its version");
-    // A client that comes back to a node must not forget the others.
+    frontend.client.get_version(v1::GetVersionRequest {}).await.expect("the version needs no registry");
+    // The watch must not send an empty list, or a reconnecting client would forget the other nodes.
     let watch = frontend.client.watch_members(v1::WatchMembersRequest::default()).await.expect("a watch").into_inner();
     let mut first = std::pin::pin!(futures::StreamExt::into_future(watch));
     assert!(futures::poll!(first.as_mut()).is_pending());
@@ -320,7 +320,7 @@ async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
 }
 
 #[tokio::test]
-async fn watches_say_what_changed_and_end_with_the_node() {
+async fn watch_reports_member_changes_and_ends_at_shutdown() {
     let mut frontend = open().await;
     let mut watch = frontend
         .client

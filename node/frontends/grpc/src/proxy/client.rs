@@ -16,7 +16,7 @@ pub(super) enum H2Client {
     /// Nothing has been sent.
     Waiting(SendResponse<Bytes>),
     /// The response headers have been sent.
-    Answering(SendBody),
+    Answering/*=>Responding*/(SendBody),
 }
 
 impl H2Client {
@@ -24,25 +24,26 @@ impl H2Client {
         H2Client::Waiting(respond)
     }
 
-    /// Ends the call with a status of Weft's own: as an answer without a body, or as the trailers of one that has begun.
+    /// Ends the call with one of Weft's errors: as a trailers-only response, or as trailers if the headers have been
+    /// sent.
     pub(super) fn fail(&mut self, error: Error) {
         let mut headers = HeaderMap::new();
-        // Refused only if the message is no header value, and it is percent-encoded.
+        // This fails only if the message is not a valid header value, which percent-encoding rules out.
         let _ = weft_api::status(error).add_header(&mut headers);
         match self {
             H2Client::Waiting(respond) => {
                 let mut response = Response::new(());
                 headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
                 *response.headers_mut() = headers;
-                // The client may have gone: then nobody reads it.
+                // Sending fails only if the client has disconnected.
                 let _ = respond.send_response(response, true);
             }
-            // The client may have gone here, too.
+            // Sending fails only if the client has disconnected.
             H2Client::Answering(out) => drop(out.trailers(headers)),
         }
     }
 
-    /// Passes the instance's reset on.
+    /// Forwards the instance's stream reset to the client.
     pub(super) fn reset(&mut self, reason: Reason) {
         match self {
             H2Client::Waiting(respond) => respond.send_reset(reason),
@@ -54,7 +55,7 @@ impl H2Client {
 impl BodySink<Http2Pool> for H2Client {
     async fn put(&mut self, part: BodyPart<Http2Pool>) -> Result<(), CallError> {
         match self {
-            H2Client::Waiting(_) => unreachable!("an answer begins with its head"),
+            H2Client::Waiting(_) => unreachable!("response headers precede the body"),
             H2Client::Answering(out) => out.put(part).await,
         }
     }
@@ -72,7 +73,7 @@ impl BodySink<Http2Pool> for H2Client {
 
 impl CallClient<Http2Pool> for H2Client {
     async fn head(&mut self, head: Response<()>, end: bool) -> Result<(), CallError> {
-        let H2Client::Waiting(respond) = self else { unreachable!("an answer has one head") };
+        let H2Client::Waiting(respond) = self else { unreachable!("response headers are sent once") };
         let stream = respond.send_response(head, end).map_err(|_| CallError::Gone)?;
         *self = H2Client::Answering(if end { SendBody::ended(stream) } else { SendBody::new(stream, None) });
         Ok(())

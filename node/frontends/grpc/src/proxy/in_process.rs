@@ -8,11 +8,11 @@ use weft_mesh::{BodyPart, BodySink, CallClient, CallError, Http2Pool, HttpBodySo
 
 use super::GrpcProxy;
 
-/// Makes the call; the body that is returned drives it on as it is read.
-pub(super) async fn answer(proxy: GrpcProxy, request: Request<Body>, caller: Caller) -> Response<Body> {
+/// Starts the call and returns its response. Reading the response body drives the rest of the call.
+pub(super) async fn answer/*=>proxy_call*/(proxy: GrpcProxy, request: Request<Body>, caller: Caller) -> Response<Body> {
     let (head, body) = request.into_parts();
     let work = |mut client: HttpResponseSink| async move {
-        // Who makes a body that breaks gives the call up.
+        // An error in the request body means that the caller has abandoned the call.
         let body = HttpBodySource::new(body, |_| CallError::Gone);
         match proxy.carry(Request::from_parts(head, ()), caller, body, &mut client).await {
             Ok(()) | Err(CallError::Gone) => Ok(()),
@@ -23,18 +23,18 @@ pub(super) async fn answer(proxy: GrpcProxy, request: Request<Body>, caller: Cal
         }
     };
     match weft_mesh::answer(work).await {
-        Ok(answer) => answer.map(Body::new),
+        Ok(response) => response.map(Body::new),
         Err(_) => Status::internal("the call ended without a response").into_http(),
     }
 }
 
-/// Ends the call with a status: as an answer without a body, or as the trailers of one that has begun.
+/// Ends the call with `status`: as a trailers-only response, or as trailers if the headers have been sent.
 async fn fail(client: &mut HttpResponseSink, status: &Status) -> Result<(), CallError> {
     if !CallClient::<Http2Pool>::is_answered(client) {
         return CallClient::<Http2Pool>::head(client, status.clone().into_http(), true).await;
     }
     let mut trailers = HeaderMap::new();
-    // Refused only if the message is no header value, and it is percent-encoded.
+    // This fails only if the message is not a valid header value, which percent-encoding rules out.
     let _ = status.add_header(&mut trailers);
     BodySink::<Http2Pool>::put(client, BodyPart::Trailers(trailers)).await
 }

@@ -4,7 +4,7 @@
 
 mod client;
 mod in_process;
-mod read;
+mod read/*=>request*/;
 mod reflection;
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,7 @@ impl GrpcProxy {
     }
 
     /// Proxies one request, with exactly one outcome. Dropping the future resets the client's stream and cancels the call.
-    pub async fn serve(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
+    pub async fn serve/*=>handle*/(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
         let mut client = H2Client::new(respond);
         let (head, body) = request.into_parts();
         let source = self.calls.source(body);
@@ -48,22 +48,23 @@ impl GrpcProxy {
     }
 
     /// Proxies an in-process request. Dropping the response cancels the call.
-    pub async fn answer(self, request: Request<Body>, caller: Caller) -> Response<Body> {
+    pub async fn answer/*=>handle_in_process*/(self, request: Request<Body>, caller: Caller) -> Response<Body> {
         in_process::answer(self, request, caller).await
     }
 
-    /// Brings a request to an instance and the answer to `client`, until its deadline, and counts how that ended.
+    /// Proxies a request to an instance and its response to `client`, enforces the deadline, and records the outcome in
+    /// the metrics.
     ///
     /// # Errors
-    /// As of `CallProxy::carry`.
-    async fn carry(
+    /// Fails if the request is not valid gRPC, if the deadline passes, or if the mesh fails the call.
+    async fn carry/*=>proxy*/(
         &self,
         mut head: Request<()>,
         caller: Caller,
         source: impl BodySource<Http2Pool>,
         client: &mut impl CallClient<Http2Pool>,
     ) -> Result<(), CallError> {
-        let ended = match read::call(&mut head, caller, Instant::now()) {
+        let outcome = match read::call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
                 let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
@@ -71,18 +72,18 @@ impl GrpcProxy {
             }
             Err(error) => Err(error.into()),
         };
-        self.calls.metrics().ended(&ended);
-        ended
+        self.calls.metrics().ended(&outcome);
+        outcome
     }
 }
 
-/// Waits until the deadline, if there is one.
-async fn until(
+/// Awaits `call`, and fails it if `deadline` passes first.
+async fn until/*=>with_deadline*/(
     deadline: Option<Instant>,
-    carried: Pin<&mut impl Future<Output = Result<(), CallError>>>,
+    call: Pin<&mut impl Future<Output = Result<(), CallError>>>,
 ) -> Result<(), CallError> {
     match deadline {
-        Some(deadline) => tokio::time::timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(CallError::late())),
-        None => carried.await,
+        Some(deadline) => tokio::time::timeout_at(deadline, call).await.unwrap_or_else(|_| Err(CallError::late())),
+        None => call.await,
     }
 }

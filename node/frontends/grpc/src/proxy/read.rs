@@ -13,20 +13,20 @@ use weft_proto::v1::{Error, ErrorCode};
 
 /// The namespace in which the service is looked up.
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
-/// What the client calls itself.
+/// The client's self-reported name.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");
-/// "true": the call may run more than once.
+/// If `true`, the call may be retried even if it may have run.
 const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
-/// Calls with the same key go to the same instance, where the service is balanced so.
+/// The routing key. With keyed load balancing, calls with the same key go to the same instance.
 const KEY: HeaderName = HeaderName::from_static("weft-key");
-/// What the content type of a gRPC request begins with.
+/// The prefix of a gRPC request's content type.
 const GRPC: &[u8] = b"application/grpc";
 
-/// The call that a request asks for, and its head as it goes on.
+/// Parses `head` into a `CallSpec`, and rewrites its headers for forwarding.
 ///
 /// # Errors
-/// It is no gRPC request: what is wrong, and what would be right.
-pub(super) fn call(
+/// Fails if the request is not valid gRPC, or one of Weft's headers is malformed.
+pub(super) fn call/*=>parse_call*/(
     head: &mut Request<()>,
     caller: Caller,
     now: Instant,
@@ -34,7 +34,7 @@ pub(super) fn call(
     if head.method() != Method::POST {
         return Err(invalid(format!("the method is {}, but gRPC requests must use POST", head.method())));
     }
-    let is_named = head.uri().authority().is_some();
+    let has_authority = head.uri().authority().is_some();
     let headers = head.headers_mut();
     let content_type = headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     if !content_type.starts_with(GRPC) || content_type.starts_with(b"application/grpc-web") {
@@ -43,10 +43,10 @@ pub(super) fn call(
             "the content type is {content_type}, but gRPC requests must use application/grpc"
         )));
     }
-    let left = headers.remove(timeout::NAME).map(|value| timeout::read(&value)).transpose().map_err(invalid)?;
+    let remaining = headers.remove(timeout::NAME).map(|value| timeout::read(&value)).transpose().map_err(invalid)?;
     let hops = hops::read(headers).map_err(invalid)?;
-    if is_named {
-        // RFC 9113 §8.3.1: `:authority` is what counts, and servers take it ill if `host` says another.
+    if has_authority {
+        // RFC 9113 §8.3.1: `:authority` takes precedence, and servers may reject a request whose `host` differs.
         headers.remove(HOST);
     }
     remove_trusted_headers(headers);
@@ -62,12 +62,12 @@ pub(super) fn call(
     let key = head.headers().get(&KEY).map(|key| route::key_hash(key.as_bytes()));
     let path = head.uri().path();
     let (service, method) = route::method_of(path).ok_or_else(|| {
-        // As every gRPC server says it: there is no such method.
+        // gRPC servers treat a malformed path as an unknown method.
         let message = format!("the path is {}: gRPC paths are /package.Service/Method", names::shown(path));
         error(ErrorCode::UnknownService, message)
     })?;
-    // Hours in 8 digits may be more than a clock holds: then there is no deadline to speak of.
-    let deadline = left.and_then(|left| now.checked_add(left));
+    // An eight-digit number of hours can overflow `Instant`. Such a timeout is treated as no deadline.
+    let deadline = remaining.and_then(|remaining| now.checked_add(remaining));
     Ok((CallSpec { caller, client, namespace, service, method, deadline, idempotent, once: false, key, hops }, head))
 }
 
@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
 
-    /// The head that these lines make: a method and a target, then headers.
+    /// Parses a request from a line with the method and target, followed by one `name=value` line per header.
     fn head(input: &[u8]) -> Option<Request<()>> {
         let mut lines = input.split(|byte| *byte == b'\n');
         let mut first = lines.next()?.splitn(2, |byte| *byte == b' ');
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_counts_and_a_host_beside_it_does_not() {
+    fn authority_overrides_host_header() {
         let host_of = |target: &str| {
             let text = format!("POST {target}\ncontent-type=application/grpc\nhost=other.example");
             let mut head = head(text.as_bytes()).expect("a head");
@@ -107,7 +107,7 @@ mod tests {
             head.headers().get(HOST).cloned()
         };
         assert_eq!(host_of("https://shop.example/shop.Cart/Get"), None);
-        assert_eq!(host_of("/shop.Cart/Get").expect("nothing else names it"), "other.example");
+        assert_eq!(host_of("/shop.Cart/Get").expect("host is kept without an authority"), "other.example");
     }
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
                 Ok((call, _)) => {
                     assert_eq!((&method, format!("/{}/{}", call.service, call.method)), (&Method::POST, path));
                 }
-                Err(refusal) => assert!(!refusal.message.is_empty()),
+                Err(error) => assert!(!error.message.is_empty()),
             }
         });
     }

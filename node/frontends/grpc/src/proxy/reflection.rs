@@ -12,7 +12,7 @@ use weft_cluster::caller::Caller;
 use weft_mesh::{CallError, CallProxy, CallSpec, Http2Pool, UnaryError};
 use weft_proto::v1::{Error, ErrorCode};
 
-/// Instances serve the one or the other; they are the same on the wire.
+/// The reflection versions to try, in order. An instance may support either, and their wire formats are identical.
 const VERSIONS: [&str; 2] = ["v1", "v1alpha"];
 /// Reflection's one method.
 const METHOD: &str = "ServerReflectionInfo";
@@ -35,12 +35,12 @@ pub struct InstanceQuery {
 ///
 /// # Errors
 /// Fails if the call fails, or with `FAILED_PRECONDITION` if the instance does not support reflection.
-pub async fn ask(
+pub async fn ask/*=>query_instance*/(
     calls: &CallProxy<Http2Pool>,
-    question: InstanceQuery,
+    query: InstanceQuery,
     timeout: Duration,
 ) -> Result<ServerReflectionResponse, Error> {
-    let InstanceQuery { caller, hops, namespace, grpc_service, request } = question;
+    let InstanceQuery { caller, hops, namespace, grpc_service, request } = query;
     let mut call = CallSpec {
         caller,
         client: "",
@@ -48,7 +48,7 @@ pub async fn ask(
         service: &grpc_service,
         method: METHOD,
         deadline: None,
-        // It only reads.
+        // Reflection is read-only.
         idempotent: true,
         once: false,
         key: None,
@@ -61,10 +61,10 @@ pub async fn ask(
             Err(UnaryError::Refused(status)) if status.code() == Code::Unimplemented => {}
             Err(UnaryError::Refused(status)) => return Err(from_status(&status)),
             Err(UnaryError::Failed(failure)) => return Err(said(failure, &call)),
-            Ok(answer) => {
-                let wrong =
+            Ok(response) => {
+                let malformed =
                     |_| error(ErrorCode::OutcomeUnknown, "the instance's response is not a gRPC reflection response");
-                return ServerReflectionResponse::decode(answer).map_err(wrong);
+                return ServerReflectionResponse::decode(response).map_err(malformed);
             }
         }
     }
@@ -75,7 +75,7 @@ pub async fn ask(
     Err(error(ErrorCode::FailedPrecondition, message))
 }
 
-fn said(failure: CallError, call: &CallSpec<'_>) -> Error {
+fn said/*=>to_api_error*/(failure: CallError, call: &CallSpec<'_>) -> Error {
     match failure {
         CallError::Failed(failed) => failed.error,
         CallError::Reset(code) => {

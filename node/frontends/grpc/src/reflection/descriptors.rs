@@ -7,14 +7,14 @@ use prost::Message;
 use prost_reflect::{DescriptorError, DescriptorPool, FileDescriptor};
 use prost_types::FileDescriptorSet;
 
-/// What handlers serve, and no node.
+/// The service that handlers implement. Nodes do not serve it, so it is not listed.
 const HANDLER: &str = "weft.v1.EventHandler";
 
 /// The descriptors of the node's own services. Decoding them takes several MiB, so it waits for the first request.
 pub(super) static BUILT_IN: LazyLock<Descriptors> =
     LazyLock::new(|| Descriptors::own().expect("the built-in descriptors are valid"));
 
-/// Encoded files.
+/// Encoded file descriptors, indexed by file name and by symbol.
 pub(super) struct Descriptors {
     services: Vec<String>,
     files: HashMap<String, Vec<u8>>,
@@ -23,7 +23,7 @@ pub(super) struct Descriptors {
 }
 
 impl Descriptors {
-    /// Of all that the client port serves itself.
+    /// Builds the descriptors of the node's built-in services.
     fn own() -> Result<Descriptors, DescriptorError> {
         let mut pool = DescriptorPool::new();
         for set in [
@@ -37,13 +37,14 @@ impl Descriptors {
         Ok(Descriptors::of(&pool))
     }
 
-    /// Of a service that was registered with this `google.protobuf.FileDescriptorSet`; `None`: this version cannot read it.
+    /// Decodes a service's registered `google.protobuf.FileDescriptorSet`. Returns `None` if this version cannot decode
+    /// it.
     pub(super) fn registered(set: &[u8]) -> Option<Descriptors> {
         let set = FileDescriptorSet::decode(set).ok()?;
         weft_schemas::pool(set.file).ok().as_ref().map(Descriptors::of)
     }
 
-    fn of(pool: &DescriptorPool) -> Descriptors {
+    fn of/*=>from_pool*/(pool: &DescriptorPool) -> Descriptors {
         let mut symbols = HashMap::new();
         let mut note = |symbol: &str, file: FileDescriptor| drop(symbols.insert(symbol.into(), file.name().into()));
         for service in pool.services() {

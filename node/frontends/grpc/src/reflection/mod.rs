@@ -33,10 +33,10 @@ use weft_proto::v1::{ErrorCode, Permission};
 use self::descriptors::{BUILT_IN, Descriptors};
 use super::health;
 
-/// Services whose instances are asked for one name, at most: the nearest by name.
-const SERVICES_ASKED_MAX: usize = 1_024;
-/// So many of them are asked at once, at most.
-const ASKED_AT_ONCE_MAX: usize = 32;
+/// The maximum number of services queried for one name. Those with the closest names are chosen.
+const SERVICES_ASKED_MAX/*=>SERVICES_QUERIED_MAX*/: usize = 1_024;
+/// The maximum number of concurrent queries for one name.
+const ASKED_AT_ONCE_MAX/*=>CONCURRENT_QUERIES_MAX*/: usize = 32;
 
 /// A reflection request for an instance of a user's service.
 pub struct ReflectionQuery {
@@ -63,18 +63,18 @@ pub type ReflectionResolver = Arc<
 #[derive(Clone)]
 pub struct ReflectionService {
     view: watch::Receiver<Arc<ClusterView>>,
-    ask: ReflectionResolver,
+    ask/*=>resolver*/: ReflectionResolver,
     stop: CancellationToken,
 }
 
 impl ReflectionService {
-    /// Creates the service. `view` lists users' services and `ask` reaches their instances. Streams end at `stop`.
+    /// Creates the service. `view` lists users' services and `resolver` reaches their instances. Streams end at `stop`.
     pub fn new(
         view: watch::Receiver<Arc<ClusterView>>,
-        ask: ReflectionResolver,
+        resolver: ReflectionResolver,
         stop: CancellationToken,
     ) -> ReflectionService {
-        ReflectionService { view, ask, stop }
+        ReflectionService { view, ask: resolver, stop }
     }
 
     /// The gRPC services: v1 and v1alpha.
@@ -90,7 +90,7 @@ impl ReflectionService {
         names.into_iter().map(|name| ServiceResponse { name: name.to_owned() }).collect()
     }
 
-    /// The registered gRPC service that a symbol is part of (itself, or a method of it).
+    /// Returns the registered gRPC service that `symbol` names, or whose method it names.
     fn service_of(&self, namespace: &str, symbol: &str) -> Option<String> {
         let view = self.view.borrow();
         let parent = symbol.rsplit_once('.').map_or("", |(parent, _)| parent);
@@ -98,7 +98,8 @@ impl ReflectionService {
         [symbol, parent].into_iter().find(known).map(str::to_owned)
     }
 
-    /// What a service was registered with, if it was, and if the caller may call it: its instances would tell nobody else.
+    /// Returns the descriptors that a service was registered with, if any. The caller needs permission to call the
+    /// service, as it would to query its instances.
     fn registered(&self, caller: &Caller, namespace: &str, grpc_service: &str) -> Option<Descriptors> {
         let view = self.view.borrow().clone();
         let record = view.registry.service_of_grpc(namespace, grpc_service)?.record();
@@ -106,9 +107,9 @@ impl ReflectionService {
         if record.descriptors.is_empty() { None } else { Descriptors::registered(&record.descriptors) }
     }
 
-    /// The gRPC services whose instances may know a name, one of each registered service: first those that share most of
-    /// their package with it.
-    fn near(&self, namespace: &str, name: &str) -> Vec<String> {
+    /// Returns candidates that may define `name`: one gRPC service per registered service, longest common package
+    /// prefix first.
+    fn near/*=>candidates*/(&self, namespace: &str, name: &str) -> Vec<String> {
         let view = self.view.borrow();
         let shared =
             |service: &str| service.split('.').zip(name.split('.')).take_while(|(one, other)| one == other).count();
@@ -121,33 +122,33 @@ impl ReflectionService {
     }
 }
 
-/// One client's questions.
-struct Conversation {
+/// The state of one client's reflection stream.
+struct Conversation/*=>ReflectionSession*/ {
     reflection: ReflectionService,
     caller: Caller,
     hops: u32,
     namespace: String,
-    /// The service whose instance answered last: a file, or a type, is asked of it.
+    /// The service that answered the last query. It is likely to define the next file or type too.
     last: Option<String>,
-    /// What the service was registered with that was asked for last.
+    /// The registered descriptors of the most recently requested service.
     registered: Option<Descriptors>,
 }
 
 impl Conversation {
     fn new<T>(reflection: &ReflectionService, request: &Request<T>) -> Result<Conversation, Status> {
-        let wrong = |message| weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message));
+        let invalid = |message| weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message));
         Ok(Conversation {
             reflection: reflection.clone(),
             caller: weft_api::caller(request),
-            hops: http2::hops::read(request.metadata().as_ref()).map_err(wrong)?,
+            hops: http2::hops::read(request.metadata().as_ref()).map_err(invalid)?,
             namespace: health::namespace(request),
             last: None,
             registered: None,
         })
     }
 
-    async fn answer(&mut self, request: ServerReflectionRequest) -> ServerReflectionResponse {
-        let answer = self.find(&request).await.unwrap_or_else(|status| {
+    async fn answer/*=>handle*/(&mut self, request: ServerReflectionRequest) -> ServerReflectionResponse {
+        let response = self.find(&request).await.unwrap_or_else(|status| {
             let error_code = status.code() as i32;
             let error_message = weft_api::told(&status);
             MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message })
@@ -155,11 +156,11 @@ impl Conversation {
         ServerReflectionResponse {
             valid_host: request.host.clone(),
             original_request: Some(request),
-            message_response: Some(answer),
+            message_response: Some(response),
         }
     }
 
-    /// The file of a symbol whose service was registered with its descriptors.
+    /// Looks up the file that defines `symbol` in the descriptors that its service was registered with.
     fn registered_file(&mut self, symbol: &str) -> Option<MessageResponse> {
         if let Some(file) = self.registered.as_ref().and_then(|known| known.file_of(symbol)) {
             return Some(found(file));
@@ -171,8 +172,8 @@ impl Conversation {
 
     async fn find(&mut self, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
         let own = &*BUILT_IN;
-        let question = request.message_request.as_ref();
-        match question.ok_or_else(|| Status::invalid_argument("the reflection request is empty"))? {
+        let query = request.message_request.as_ref();
+        match query.ok_or_else(|| Status::invalid_argument("the reflection request is empty"))? {
             MessageRequest::ListServices(_) => {
                 let service = self.reflection.names(&self.namespace);
                 Ok(MessageResponse::ListServicesResponse(ListServiceResponse { service }))
@@ -182,7 +183,8 @@ impl Conversation {
                     return Ok(found(file));
                 }
                 match own.file(name) {
-                    // An instance may have a file of the same name; who asked it last means its own.
+                    // An instance may have a file with the same name. If the last response came from an instance,
+                    // prefer its file.
                     Some(file) if self.last.is_none() => Ok(found(file)),
                     own => match self.search(request, None, "file", name).await {
                         Ok(answer) => Ok(answer),
@@ -215,88 +217,91 @@ impl Conversation {
         }
     }
 
-    /// Asks the instances of `service`, of the service that answered last, and of those near the name, until one knows it.
-    /// Those that answer no reflection are passed over.
+    /// Queries instances until one defines `name`: first those of `service`, then of the service that answered last,
+    /// then of the other candidates. Services that do not support reflection are skipped.
     async fn search(
         &mut self,
         request: &ServerReflectionRequest,
         service: Option<String>,
-        what: &str,
+        kind: &str,
         name: &str,
     ) -> Result<MessageResponse, Status> {
         let mut known = BTreeSet::new();
         let near = self.reflection.near(&self.namespace, name);
         let likely = service.iter().cloned().chain(self.last.clone()).chain(near);
         let mut likely = likely.filter(|other| known.insert(other.clone())).take(SERVICES_ASKED_MAX);
-        let mut refusal = None;
-        let mut at_once = 1;
+        let mut first_error = None;
+        let mut concurrency = 1;
         loop {
-            let some: Vec<String> = likely.by_ref().take(at_once).collect();
-            if some.is_empty() {
-                let unknown = || Status::not_found(format!("no registered service defines the {what} {name:?}"));
-                return Err(refusal.unwrap_or_else(unknown));
+            let batch: Vec<String> = likely.by_ref().take(concurrency).collect();
+            if batch.is_empty() {
+                let unknown = || Status::not_found(format!("no registered service defines the {kind} {name:?}"));
+                return Err(first_error.unwrap_or_else(unknown));
             }
-            let answers = join_all(some.iter().map(|other| self.ask(other, request))).await;
-            for (other, answer) in some.into_iter().zip(answers) {
-                match answer {
-                    Ok(answer) => {
+            let responses = join_all(batch.iter().map(|other| self.ask(other, request))).await;
+            for (other, response) in batch.into_iter().zip(responses) {
+                match response {
+                    Ok(response) => {
                         (self.last, self.registered) = (Some(other), None);
-                        return Ok(answer);
+                        return Ok(response);
                     }
-                    // What the symbol's own service says counts.
-                    Err(status) if service.is_some() => drop(refusal.get_or_insert(status)),
+                    // If the symbol belongs to a known service, that service was queried first, so its error is the one
+                    // to return.
+                    Err(status) if service.is_some() => drop(first_error.get_or_insert(status)),
                     Err(_) => {}
                 }
             }
-            // Most names are known to the first; for the others not every instance is waited for in turn.
-            at_once = ASKED_AT_ONCE_MAX.min(at_once * 2);
+            // The first candidate usually succeeds. Otherwise double the concurrency, to avoid waiting for each service
+            // in turn.
+            concurrency = ASKED_AT_ONCE_MAX.min(concurrency * 2);
         }
     }
 
-    async fn ask(&self, grpc_service: &str, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
-        let question = ReflectionQuery {
+    async fn ask/*=>query*/(&self, grpc_service: &str, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
+        let query = ReflectionQuery {
             caller: self.caller.clone(),
             hops: self.hops,
             namespace: self.namespace.clone(),
             grpc_service: grpc_service.to_owned(),
             request: request.clone(),
         };
-        let answer = (self.reflection.ask)(question).await.map_err(weft_api::status)?;
-        match answer.message_response {
+        let response = (self.reflection.ask)(query).await.map_err(weft_api::status)?;
+        match response.message_response {
             Some(MessageResponse::ErrorResponse(error)) => {
                 Err(Status::new(error.error_code.into(), error.error_message))
             }
-            Some(answer) => Ok(answer),
+            Some(response) => Ok(response),
             None => Err(Status::new(Code::Internal, "the instance's response is empty")),
         }
     }
 }
 
-fn found(file: &[u8]) -> MessageResponse {
+fn found/*=>file_response*/(file: &[u8]) -> MessageResponse {
     MessageResponse::FileDescriptorResponse(FileDescriptorResponse { file_descriptor_proto: vec![file.to_vec()] })
 }
 
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
-type Answer<T> = Result<Response<Answers<T>>, Status>;
+type Answers/*=>ResponseStream*/<T> = BoxStream<'static, Result<T, Status>>;
+type Answer/*=>RpcResult*/<T> = Result<Response<Answers<T>>, Status>;
 
-/// Answers one question after the other.
-fn converse<Q: Send + 'static, A: Send + 'static>(
+/// Serves a reflection stream, one request at a time. `decode` and `encode` convert from and to the stream's protocol
+/// version.
+fn converse/*=>serve_stream*/<Q: Send + 'static, A: Send + 'static>(
     reflection: &ReflectionService,
     request: Request<Streaming<Q>>,
-    question: fn(Q) -> Result<ServerReflectionRequest, Status>,
-    answer: fn(ServerReflectionResponse) -> Result<A, Status>,
+    decode: fn(Q) -> Result<ServerReflectionRequest, Status>,
+    encode: fn(ServerReflectionResponse) -> Result<A, Status>,
 ) -> Answer<A> {
-    let conversation = Conversation::new(reflection, &request)?;
-    let next = move |(mut conversation, mut questions): (Conversation, Streaming<Q>)| async move {
-        let asked = match questions.message().await.transpose()?.and_then(question) {
-            Ok(asked) => asked,
-            Err(status) => return Some((Err(status), (conversation, questions))),
+    let session = Conversation::new(reflection, &request)?;
+    let next = move |(mut session, mut requests): (Conversation, Streaming<Q>)| async move {
+        let query = match requests.message().await.transpose()?.and_then(decode) {
+            Ok(query) => query,
+            Err(status) => return Some((Err(status), (session, requests))),
         };
-        let answered = conversation.answer(asked).await;
-        Some((answer(answered), (conversation, questions)))
+        let response = session.answer(query).await;
+        Some((encode(response), (session, requests)))
     };
-    let answers = stream::unfold((conversation, request.into_inner()), next);
-    Ok(Response::new(answers.take_until(reflection.stop.clone().cancelled_owned()).boxed()))
+    let responses = stream::unfold((session, request.into_inner()), next);
+    Ok(Response::new(responses.take_until(reflection.stop.clone().cancelled_owned()).boxed()))
 }
 
 #[tonic::async_trait]
@@ -319,11 +324,11 @@ impl alpha_server::ServerReflection for ReflectionService {
         &self,
         request: Request<Streaming<v1alpha::ServerReflectionRequest>>,
     ) -> Result<Response<Self::ServerReflectionInfoStream>, Status> {
-        converse(self, request, |question| recast(&question), |answer| recast(&answer))
+        converse(self, request, |query| recast(&query), |response| recast(&response))
     }
 }
 
-/// The two versions are the same on the wire.
+/// Converts a message between v1 and v1alpha, whose wire formats are identical.
 fn recast<T: Message + Default>(message: &impl Message) -> Result<T, Status> {
     T::decode(&*message.encode_to_vec()).map_err(|error| Status::internal(error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! Reflection of own and of users' services.
+//! Tests of reflection for built-in and users' services.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -9,22 +9,23 @@ use weft_proto::internal::v1::{RegistryState, ServiceRecord};
 
 use super::*;
 
-type Asked = Arc<Mutex<Vec<String>>>;
+type Asked/*=>QueryLog*/ = Arc<Mutex<Vec<String>>>;
 
-/// A conversation in a cluster with one user's service, whose instance answers every question with a file "theirs".
+/// Creates a session in a cluster with one user's service, whose instance returns the file "theirs" for every query.
 fn conversation() -> (Conversation, Asked) {
     let answer = ServerReflectionResponse { message_response: Some(found(b"theirs")), ..Default::default() };
     conversation_with(Ok(answer))
 }
 
-type Told = Result<ServerReflectionResponse, weft_proto::v1::Error>;
+type Told/*=>QueryResult*/ = Result<ServerReflectionResponse, weft_proto::v1::Error>;
 
-/// The same with another answer.
+/// Like `conversation`, but the instance returns `answer`.
 fn conversation_with(answer: Told) -> (Conversation, Asked) {
     conversation_of(&["shop.Cart"], move |_| answer.clone())
 }
 
-/// The same with these services, each under the first part of its name, and what each answers.
+/// Creates a session with these gRPC services, each registered under the first part of its name. `answer` returns each
+/// service's response.
 fn conversation_of(services: &[&str], answer: impl Fn(&str) -> Told + Send + Sync + 'static) -> (Conversation, Asked) {
     conversation_about(services.iter().map(|name| record(name)).collect(), answer)
 }
@@ -38,7 +39,7 @@ fn record(name: &str) -> ServiceRecord {
     }
 }
 
-/// The same with services as the registry has them.
+/// Creates a session with these service records.
 fn conversation_about(
     services: Vec<ServiceRecord>,
     answer: impl Fn(&str) -> Told + Send + Sync + 'static,
@@ -55,20 +56,20 @@ fn conversation_about(
         audit_topic: Default::default(),
         as_of: Default::default(),
     };
-    let asked = Asked::default();
-    let noted = asked.clone();
-    let ask: ReflectionResolver = Arc::new(move |question: ReflectionQuery| {
-        let answer = answer(&question.grpc_service);
-        noted.lock().push(question.grpc_service);
+    let queried = Asked::default();
+    let noted = queried.clone();
+    let ask: ReflectionResolver = Arc::new(move |query: ReflectionQuery| {
+        let answer = answer(&query.grpc_service);
+        noted.lock().push(query.grpc_service);
         Box::pin(std::future::ready(answer))
     });
     let (_, view) = watch::channel(Arc::new(view));
     let reflection = ReflectionService::new(view, ask, CancellationToken::new());
-    (Conversation::new(&reflection, &Request::new(())).expect("no bad metadata"), asked)
+    (Conversation::new(&reflection, &Request::new(())).expect("no bad metadata"), queried)
 }
 
-async fn ask(conversation: &mut Conversation, question: MessageRequest) -> MessageResponse {
-    let request = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
+async fn ask/*=>send_query*/(conversation: &mut Conversation, query: MessageRequest) -> MessageResponse {
+    let request = ServerReflectionRequest { host: String::new(), message_request: Some(query) };
     conversation.answer(request).await.message_response.expect("an answer")
 }
 
@@ -93,7 +94,7 @@ async fn own_and_users_services_are_listed_together() {
 
 #[tokio::test]
 async fn symbols_are_found_where_they_are() {
-    let (mut conversation, asked) = conversation();
+    let (mut conversation, queried) = conversation();
     let symbol = |name: &str| MessageRequest::FileContainingSymbol(name.into());
     let file = |name: &str| MessageRequest::FileByFilename(name.into());
     for own in ["weft.v1.Events", "weft.v1.Events.Publish", "weft.v1.Event", "weft.v1.Event.key", "weft.v1.Ack"] {
@@ -103,23 +104,23 @@ async fn symbols_are_found_where_they_are() {
         let file = prost_types::FileDescriptorProto::decode(&*found.file_descriptor_proto[0]).expect("a descriptor");
         assert_eq!(file.package(), "weft.v1");
     }
-    assert!(asked.lock().is_empty());
+    assert!(queried.lock().is_empty());
 
     let theirs = found(b"theirs");
     assert_eq!(ask(&mut conversation, symbol("shop.Cart.Get")).await, theirs);
     assert_eq!(ask(&mut conversation, file("shop.proto")).await, theirs);
     assert_eq!(ask(&mut conversation, symbol("shop.Item")).await, theirs);
-    assert_eq!(*asked.lock(), ["shop.Cart"; 3]);
+    assert_eq!(*queried.lock(), ["shop.Cart"; 3]);
     ask(&mut conversation, symbol("weft.v1.Events")).await;
     assert_ne!(ask(&mut conversation, file("weft/v1/errors.proto")).await, theirs, "own again");
 }
 
-/// The type is that of one of many services whose names say nothing of it; some of them answer no reflection at all.
+/// One of many services defines the type, and their names give no hint which. Some do not support reflection.
 #[tokio::test]
-async fn every_service_is_asked_before_a_type_is_unknown() {
+async fn queries_every_service_before_reporting_unknown_type() {
     let names: Vec<String> = (0..40).map(|number| format!("s{number:02}.Some")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (mut conversation, asked) = conversation_of(&names, |service| {
+    let (mut conversation, queried) = conversation_of(&names, |service| {
         let unknown = ErrorResponse { error_code: Code::NotFound as i32, error_message: "no such type".into() };
         let message_response = match service {
             "s33.Some" => found(b"theirs"),
@@ -132,15 +133,15 @@ async fn every_service_is_asked_before_a_type_is_unknown() {
     });
     let of = |name: &str| MessageRequest::FileContainingSymbol(name.into());
     assert_eq!(ask(&mut conversation, of("types.Item")).await, found(b"theirs"));
-    // Who knew it is asked first for the next.
-    asked.lock().clear();
+    // The service that defined the last type is queried first.
+    queried.lock().clear();
     assert_eq!(ask(&mut conversation, of("types.Other")).await, found(b"theirs"));
-    assert_eq!(*asked.lock(), ["s33.Some"]);
-    let (mut conversation, asked) = conversation_of(&names, |_| Err(weft_api::error(ErrorCode::Internal, "none")));
+    assert_eq!(*queried.lock(), ["s33.Some"]);
+    let (mut conversation, queried) = conversation_of(&names, |_| Err(weft_api::error(ErrorCode::Internal, "none")));
     let MessageResponse::ErrorResponse(unknown) = ask(&mut conversation, of("types.Item")).await else {
-        panic!("nobody knows it")
+        panic!("no service defines the type")
     };
-    assert_eq!((unknown.error_code, asked.lock().len()), (Code::NotFound as i32, 40));
+    assert_eq!((unknown.error_code, queried.lock().len()), (Code::NotFound as i32, 40));
 }
 
 #[tokio::test]
@@ -154,15 +155,16 @@ async fn a_failure_of_wefts_own_keeps_its_code() {
 
 #[test]
 fn both_versions_are_one_on_the_wire() {
-    let asked = v1alpha::ServerReflectionRequest {
+    let queried = v1alpha::ServerReflectionRequest {
         host: "h".into(),
         message_request: Some(v1alpha::server_reflection_request::MessageRequest::FileByFilename("f".into())),
     };
-    let recast: ServerReflectionRequest = recast(&asked).expect("the same");
+    let recast: ServerReflectionRequest = recast(&queried).expect("the same");
     assert_eq!(recast.message_request, Some(MessageRequest::FileByFilename("f".into())));
 }
 
-/// A service that was registered with this file, whose instances answer no reflection.
+/// Creates a session with a service that has registered descriptors, but whose instances do not support reflection.
+/// Also returns the expected response.
 fn conversation_about_a_registered() -> (Conversation, Asked, MessageResponse) {
     let mut set = prost_types::FileDescriptorSet::default();
     let request = prost_types::DescriptorProto { name: Some("Item".into()), ..Default::default() };
@@ -177,28 +179,28 @@ fn conversation_about_a_registered() -> (Conversation, Asked, MessageResponse) {
     });
     let registered = ServiceRecord { descriptors: set.encode_to_vec().into(), ..record("shop.Cart") };
     let refused: Told = Err(weft_api::error(ErrorCode::FailedPrecondition, "no reflection"));
-    let (conversation, asked) = conversation_about(vec![registered], move |_| refused.clone());
-    (conversation, asked, found(&set.file[0].encode_to_vec()))
+    let (conversation, queried) = conversation_about(vec![registered], move |_| refused.clone());
+    (conversation, queried, found(&set.file[0].encode_to_vec()))
 }
 
 #[tokio::test]
-async fn a_service_that_was_registered_with_descriptors_is_not_asked() {
-    let (mut conversation, asked, file) = conversation_about_a_registered();
+async fn registered_descriptors_avoid_querying_instances() {
+    let (mut conversation, queried, file) = conversation_about_a_registered();
     for symbol in ["shop.Cart", "shop.Item"] {
         assert_eq!(ask(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await, file, "{symbol}");
     }
     assert_eq!(ask(&mut conversation, MessageRequest::FileByFilename("shop.proto".into())).await, file);
-    assert!(asked.lock().is_empty());
+    assert!(queried.lock().is_empty());
 }
 
 #[tokio::test]
-async fn descriptors_are_for_those_who_may_call_their_service() {
-    let (mut conversation, asked, file) = conversation_about_a_registered();
+async fn descriptors_require_call_permission() {
+    let (mut conversation, queried, file) = conversation_about_a_registered();
     let view = ClusterView { enforces_access: true, ..ClusterView::clone(&conversation.reflection.view.borrow()) };
     conversation.reflection.view = watch::channel(Arc::new(view)).1;
     for symbol in ["shop.Cart", "shop.Item"] {
         let answer = ask(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await;
         assert_ne!(answer, file, "{symbol}");
     }
-    assert_eq!(*asked.lock(), ["shop.Cart"; 2], "the way of all calls says why not");
+    assert_eq!(*queried.lock(), ["shop.Cart"; 2], "the query falls through to the mesh, which reports the denial");
 }

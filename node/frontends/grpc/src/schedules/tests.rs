@@ -1,4 +1,4 @@
-//! Schedules and tickets as clients ask for them, of a whole node behind this frontend.
+//! Tests of the `Schedules` service against a complete node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ struct TestFrontend {
     client: SchedulesClient<Channel>,
 }
 
-/// A node with the topic `t` of one partition.
+/// Starts a node with the single-partition topic `t`.
 async fn open() -> TestFrontend {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
@@ -45,9 +45,9 @@ async fn open() -> TestFrontend {
         weft_auth::AuditLog::default(),
     );
     let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-    let room =
+    let admin =
         weft_control::metadata::schedules::ScheduleAdmin::new(store, forward, sessions.clone(), host, interval_min);
-    TestFrontend { node, sessions, client: SchedulesClient::new(connect(SchedulesService::new(room).service()).await) }
+    TestFrontend { node, sessions, client: SchedulesClient::new(connect(SchedulesService::new(admin).service()).await) }
 }
 
 fn schedule(when: v1::schedule::When) -> Schedule {
@@ -63,9 +63,9 @@ fn named(name: &str) -> v1::ScheduleRequest {
     v1::ScheduleRequest { name: name.into(), namespace: String::new() }
 }
 
-fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
-    let refused = from_status(&answer.expect_err("it is refused"));
-    (refused.code(), refused.message)
+fn refusal/*=>rejection*/<T: std::fmt::Debug>(result: Answer<T>) -> (ErrorCode, String) {
+    let error = from_status(&result.expect_err("the request is rejected"));
+    (error.code(), error.message)
 }
 
 impl TestFrontend {
@@ -77,7 +77,7 @@ impl TestFrontend {
         self.client.describe_schedule(named("nightly")).await.expect("it is there").into_inner()
     }
 
-    /// Waits until the partition's owner knows it, too.
+    /// Describes the schedule once it has reached the partition's leader.
     async fn described(&mut self) -> v1::ScheduleDescription {
         loop {
             let described = self.describe().await;
@@ -96,7 +96,7 @@ impl TestFrontend {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_makes_no_schedule_is_refused_with_the_reason() {
+async fn rejects_invalid_schedules() {
     let mut frontend = open().await;
     let every = v1::schedule::When::EveryMs;
     let cases = [
@@ -110,8 +110,8 @@ async fn what_makes_no_schedule_is_refused_with_the_reason() {
         (Schedule { topic: "none".into(), ..schedule(every(HOUR_MS)) }, ErrorCode::UnknownTopic, "\"none\""),
     ];
     for (schedule, code, part) in cases {
-        let (said, why) = refusal(frontend.create(schedule).await);
-        assert!(said == code && why.contains(part), "{said:?} {why:?} in place of {code:?} {part:?}");
+        let (actual, message) = refusal(frontend.create(schedule).await);
+        assert!(actual == code && message.contains(part), "{actual:?} {message:?} in place of {code:?} {part:?}");
     }
     let listed =
         frontend.client.list_schedules(v1::ListSchedulesRequest::default()).await.expect("listed").into_inner();
@@ -122,18 +122,18 @@ async fn what_makes_no_schedule_is_refused_with_the_reason() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_schedule_is_described_fired_paused_and_deleted() {
     let mut frontend = open().await;
-    let made = frontend.create(schedule(cron("0 2 * * *", "Europe/Zurich"))).await.expect("made").into_inner();
-    assert!(made.created_ms > 0 && made.namespace == "default", "{made:?}");
+    let created = frontend.create(schedule(cron("0 2 * * *", "Europe/Zurich"))).await.expect("made").into_inner();
+    assert!(created.created_ms > 0 && created.namespace == "default", "{created:?}");
     let twice = refusal(frontend.create(schedule(cron("0 3 * * *", ""))).await);
     assert!(twice.0 == ErrorCode::FailedPrecondition && twice.1.contains("already"), "{twice:?}");
 
     let described = frontend.described().await;
     let next = described.next_ms.expect("it fires");
-    assert!((1..=25 * HOUR_MS as i64).contains(&(next - made.created_ms)), "within a day: {described:?}");
+    assert!((1..=25 * HOUR_MS as i64).contains(&(next - created.created_ms)), "within a day: {described:?}");
     assert_eq!((described.ticks, described.last_ms), (Some(0), 0));
     let receipt = frontend.client.fire_schedule(named("nightly")).await.expect("fired").into_inner();
     assert_eq!((receipt.partition, receipt.offset, receipt.count), (described.partition, Some(0), 1));
-    assert_eq!(frontend.describe().await.ticks, Some(0), "that was no tick");
+    assert_eq!(frontend.describe().await.ticks, Some(0), "a manual firing is not a tick");
 
     frontend.pause(true).await;
     frontend.pause(true).await;
@@ -141,7 +141,7 @@ async fn a_schedule_is_described_fired_paused_and_deleted() {
     let beside = frontend.client.fire_schedule(named("nightly")).await.expect("fired all the same").into_inner();
     assert_eq!(beside.offset, Some(1));
     frontend.pause(false).await;
-    assert_eq!(frontend.describe().await.next_ms, Some(next), "it goes on");
+    assert_eq!(frontend.describe().await.next_ms, Some(next), "the schedule resumes");
 
     frontend.client.delete_schedule(named("nightly")).await.expect("deleted");
     for gone in [
@@ -165,14 +165,14 @@ async fn a_ticket_is_looked_up_and_cancelled_once() {
         panic!("{published:?}")
     };
     let ticket = receipt.ticket.expect("a ticket in place of an offset");
-    let ask = |partition, ticket| v1::TicketRequest { topic: "t".into(), namespace: String::new(), partition, ticket };
-    let waits = frontend.client.describe_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
+    let request = |partition, ticket| v1::TicketRequest { topic: "t".into(), namespace: String::new(), partition, ticket };
+    let waits = frontend.client.describe_ticket(request(0, ticket)).await.expect("it is there").into_inner();
     assert_eq!((waits.state(), waits.deliver_at_ms), (TicketState::Waiting, deliver_at_ms));
     for _ in 0..2 {
-        let ended = frontend.client.cancel_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
+        let ended = frontend.client.cancel_ticket(request(0, ticket)).await.expect("it is there").into_inner();
         assert_eq!((ended.state(), ended.offset), (TicketState::Cancelled, None));
     }
-    assert_eq!(refusal(frontend.client.describe_ticket(ask(0, ticket + 1)).await).0, ErrorCode::NotFound);
-    assert_eq!(refusal(frontend.client.cancel_ticket(ask(7, ticket)).await).0, ErrorCode::UnknownPartition);
+    assert_eq!(refusal(frontend.client.describe_ticket(request(0, ticket + 1)).await).0, ErrorCode::NotFound);
+    assert_eq!(refusal(frontend.client.cancel_ticket(request(7, ticket)).await).0, ErrorCode::UnknownPartition);
     frontend.node.stop().await;
 }

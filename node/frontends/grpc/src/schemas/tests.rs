@@ -1,4 +1,4 @@
-//! Schemas as clients set them, and what becomes of events that do not fit, of a whole node behind this frontend.
+//! Tests of the `Schemas` service and of event validation, against a complete node.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ struct TestFrontend {
     client: SchemasClient<Channel>,
 }
 
-/// A node with the topic `t` of one partition.
+/// Starts a node with the single-partition topic `t`.
 async fn open() -> TestFrontend {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
@@ -52,8 +52,8 @@ async fn open() -> TestFrontend {
         weft_auth::AuditLog::default(),
     );
     let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-    let room = weft_control::metadata::schemas::SchemaAdmin::new(store, host);
-    TestFrontend { node, sessions, client: SchemasClient::new(connect(SchemasService::new(room).service()).await) }
+    let admin = weft_control::metadata::schemas::SchemaAdmin::new(store, host);
+    TestFrontend { node, sessions, client: SchemasClient::new(connect(SchemasService::new(admin).service()).await) }
 }
 
 fn json(text: &str) -> SchemaDefinition {
@@ -64,9 +64,9 @@ fn event(data: &str) -> Event {
     Event { data: data.to_owned().into(), ..Event::default() }
 }
 
-fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
-    let refused = from_status(&answer.expect_err("it is refused"));
-    (refused.code(), refused.message)
+fn refusal/*=>rejection*/<T: std::fmt::Debug>(result: Answer<T>) -> (ErrorCode, String) {
+    let error = from_status(&result.expect_err("the request is rejected"));
+    (error.code(), error.message)
 }
 
 impl TestFrontend {
@@ -83,12 +83,12 @@ impl TestFrontend {
         self.client.check_schema(request).await
     }
 
-    /// The code and message of each event that is refused.
+    /// Publishes one event per item. Returns the error code and message of each event, or `None` if it was accepted.
     async fn publish(&self, data: &[&str]) -> Vec<Option<(ErrorCode, String)>> {
         let events = data.iter().map(|data| event(data)).collect();
         let request =
             v1::PublishRequest { topic: "t".into(), ack: Ack::Committed.into(), events, ..Default::default() };
-        let answer = self.sessions.publish(Caller::anonymous(), request, None).await.expect("it is taken");
+        let answer = self.sessions.publish(Caller::anonymous(), request, None).await.expect("the request is accepted");
         let refused = |result: v1::PublishResult| match result.result {
             Some(publish_result::Result::Error(error)) => Some((error.code(), error.message)),
             _ => None,
@@ -96,41 +96,41 @@ impl TestFrontend {
         answer.results.into_iter().map(refused).collect()
     }
 
-    /// The answers to frames of a publish stream, by request.
+    /// Sends `frames` on a publish stream and returns the results, sorted by request ID.
     async fn stream(&self, frames: Vec<Frame>) -> Vec<(u64, Result<(), Error>)> {
         let open = PublishOpen { topic: "t".into(), ack: Ack::Committed.into(), ..PublishOpen::default() };
         let frames = std::iter::once(Frame::Open(open)).chain(frames);
         let requests = frames.map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
         let (responses, mut answers) = mpsc::channel(64);
         let served = self.sessions.publish_stream(Caller::anonymous(), futures::stream::iter(requests), &responses);
-        served.await.expect("the stream ends in order");
+        served.await.expect("the stream ends cleanly");
         drop(responses);
-        let mut told = Vec::new();
+        let mut results = Vec::new();
         while let Some(response) = answers.recv().await {
             for answer in response.expect("errors come at the end").answers {
                 let result = match answer.result {
                     Some(publish_answer::Result::Error(error)) => Err(error),
                     _ => Ok(()),
                 };
-                told.push((answer.request_id, result));
+                results.push((answer.request_id, result));
             }
         }
-        told.sort_by_key(|(id, _)| *id);
-        told
+        results.sort_by_key(|(id, _)| *id);
+        results
     }
 }
 
 #[tokio::test]
-async fn events_must_fit_the_schema_of_their_topic() {
+async fn rejects_events_that_violate_topic_schema() {
     let mut frontend = open().await;
     assert_eq!(frontend.publish(&["anything"]).await, [None]);
-    assert_eq!(frontend.check(What::Event(event("anything"))).await.expect("it is taken").into_inner().version, 0);
+    assert_eq!(frontend.check(What::Event(event("anything"))).await.expect("the request is accepted").into_inner().version, 0);
     let set = frontend.set(ORDER, Compatibility::Unspecified).await.expect("it is a schema").into_inner();
     assert_eq!((set.version, set.compatibility()), (1, Compatibility::Backward));
 
     let answers = frontend.publish(&[r#"{"total": 5}"#, r#"{"total": "5"}"#, "no JSON", r#"{"total": 6}"#]).await;
     let refused = |part: &str, answer: &Option<(ErrorCode, String)>| {
-        let (code, message) = answer.as_ref().expect("it is refused");
+        let (code, message) = answer.as_ref().expect("the request is rejected");
         assert!(*code == ErrorCode::SchemaMismatch && message.contains(part), "{message}");
     };
     assert!(answers[0].is_none() && answers[3].is_none(), "{answers:?}");
@@ -163,19 +163,19 @@ async fn batches_that_their_producer_has_packed_are_checked_too() {
     let bad = r#"{"total": 5, "more": 1}"#;
     let events = PublishEvents { first_request_id: 3, events: vec![event(bad), event(good)] };
     let frames = vec![batch(1, packed(&[good, good])), batch(2, packed(&[good, bad])), Frame::Events(events)];
-    let told = frontend.stream(frames).await;
+    let results = frontend.stream(frames).await;
     assert_eq!(
-        told.iter().map(|(id, result)| (*id, result.is_ok())).collect::<Vec<_>>(),
+        results.iter().map(|(id, result)| (*id, result.is_ok())).collect::<Vec<_>>(),
         [(1, true), (2, false), (3, false), (4, true)]
     );
-    let error = told[1].1.clone().expect_err("just looked");
+    let error = results[1].1.clone().expect_err("checked above");
     assert!(error.code() == ErrorCode::SchemaMismatch && error.message.contains("event 1 of the batch"), "{error:?}");
     assert_eq!(frontend.sessions.metrics().misfits.get(), 2);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
-async fn compressed_batches_are_looked_into_before_they_are_stored() {
+async fn validates_compressed_batches() {
     let mut frontend = open().await;
     frontend.set(ORDER, Compatibility::None).await.expect("it is a schema");
     let packed = |data: &str, compression| {
@@ -185,20 +185,20 @@ async fn compressed_batches_are_looked_into_before_they_are_stored() {
     };
     let good = r#"{"total": 5}"#;
     let bad = r#"{"total": "5"}"#;
-    // Its sums are right, and its records were never compressed.
+    // A batch with valid checksums that claims to be compressed but is not.
     let plain = packed(good, Compression::None);
     let header = Header { compression: Compression::Lz4, ..Header::read(&plain).expect("a batch") };
     let forged: bytes::Bytes = [&header.write()[..], &plain[HEADER_BYTES..]].concat().into();
     let batches = [packed(good, Compression::Lz4), packed(bad, Compression::Lz4), forged];
     let batch = |(request_id, packed)| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
-    let told = frontend.stream((1..).zip(batches).map(batch).collect()).await;
-    let codes: Vec<_> = told.into_iter().map(|(_, result)| result.map_err(|error| error.code())).collect();
+    let results = frontend.stream((1..).zip(batches).map(batch).collect()).await;
+    let codes: Vec<_> = results.into_iter().map(|(_, result)| result.map_err(|error| error.code())).collect();
     assert_eq!(codes, [Ok(()), Err(ErrorCode::SchemaMismatch), Err(ErrorCode::InvalidArgument)]);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_new_version_must_be_as_compatible_as_the_topic_says() {
+async fn new_version_must_meet_compatibility_setting() {
     let mut frontend = open().await;
     frontend.set(ORDER, Compatibility::Backward).await.expect("it is a schema");
     let wider = ORDER.replace("integer", "number");
@@ -219,7 +219,7 @@ async fn a_new_version_must_be_as_compatible_as_the_topic_says() {
     let list =
         frontend.client.list_schemas(v1::ListSchemasRequest::default()).await.expect("a list").into_inner().schemas;
     assert_eq!(list.iter().map(|it| (&it.topic[..], it.version)).collect::<Vec<_>>(), [("t", 3)]);
-    assert_eq!(list[0].definition, Some(json("")), "its text may be long");
+    assert_eq!(list[0].definition, Some(json("")), "lists omit the definition's text");
     frontend.node.stop().await;
 }
 

@@ -7,7 +7,7 @@ use weft_control::metadata::services as backend;
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Services`. Cheap to clone.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! Services and instances as clients register them.
+//! Tests of the `Services` service against a fake registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use weft_proto::v1::services_server::Services as _;
 
 use super::*;
 
-/// Instances are healthy unless their address says `sick`.
+/// A backend whose instances are healthy unless their address starts with `sick`.
 struct Fake {
     registry: Arc<FakeRegistry>,
-    /// Who registered last.
+    /// The caller of the last registration.
     caller: Mutex<Option<Caller>>,
 }
 
@@ -65,7 +65,7 @@ impl backend::InstanceBackend for Fake {
 
 fn open() -> (Arc<Fake>, DiscoveryService) {
     let registry = FakeRegistry::new(ClusterView {
-        // The home of all instances is another node than this one.
+        // All instances have node 1 as their home, which is not this node.
         me: NodeId(2),
         registry: Arc::default(),
         registry_leader: None,
@@ -93,7 +93,7 @@ async fn describe(services: &DiscoveryService, service: &str) -> Result<v1::Serv
 }
 
 #[tokio::test]
-async fn an_instance_comes_is_described_and_goes() {
+async fn registers_describes_and_deregisters_instance() {
     let (_, services) = open();
     let request = v1::RegisterInstanceRequest { ttl_ms: 10_000, ..cart("h1:80") };
     let first = services.register_instance(Request::new(request)).await.expect("registered").into_inner();
@@ -104,7 +104,7 @@ async fn an_instance_comes_is_described_and_goes() {
     assert_eq!((sick.healthy, &*sick.reason), (false, "nothing listens"));
     let renew = |instance| services.renew_instance(Request::new(v1::RenewInstanceRequest { instance }));
     assert_eq!(renew(1).await.expect("it is there").into_inner().ttl_ms, 10_000);
-    assert_eq!(from_status(&renew(7).await.expect_err("nobody")).code(), ErrorCode::NotFound);
+    assert_eq!(from_status(&renew(7).await.expect_err("no such instance")).code(), ErrorCode::NotFound);
 
     let described = describe(&services, "shop.Cart").await.expect("it is there");
     let service = described.service.expect("always there");
@@ -139,15 +139,15 @@ async fn instances_of_a_home_that_does_not_answer_may_not_be_called() {
 }
 
 #[tokio::test]
-async fn who_asks_is_told_with_the_work() {
+async fn passes_caller_to_backend() {
     let (fake, services) = open();
     services.register_instance(Request::new(cart("h1:80"))).await.expect("registered");
-    let told = || fake.caller.lock().clone();
-    assert_eq!(told(), Some(Caller::anonymous()), "without the frontend");
+    let last_caller = || fake.caller.lock().clone();
+    assert_eq!(last_caller(), Some(Caller::anonymous()), "without the frontend");
     let mut request = Request::new(cart("h1:80"));
     request.extensions_mut().insert(Caller::node("n7"));
     services.register_instance(request).await.expect("registered");
-    assert_eq!(told(), Some(Caller::node("n7")));
+    assert_eq!(last_caller(), Some(Caller::node("n7")));
 }
 
 #[tokio::test]
@@ -170,12 +170,12 @@ async fn a_service_is_found_by_its_grpc_names_and_configured() {
     let set = configure(v1::Balance::RoundRobin, &["shop.Cart/Get"]).await.expect("configured").into_inner();
     assert_eq!((set.balance(), set.instances), (v1::Balance::RoundRobin, 1));
     assert_eq!(set.idempotent_methods, ["shop.Cart/Get"]);
-    let refusal = configure(v1::Balance::Unspecified, &["shop.Bill/Get"]).await.expect_err("not of this service");
-    assert!(refusal.message().contains("names no method of service"), "{}", refusal.message());
+    let status = configure(v1::Balance::Unspecified, &["shop.Bill/Get"]).await.expect_err("not of this service");
+    assert!(status.message().contains("names no method of service"), "{}", status.message());
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_in_one_sentence() {
+async fn rejects_invalid_requests() {
     let (_, services) = open();
     let check = |check| v1::RegisterInstanceRequest { check: Some(check), ..cart("h1:80") };
     let kind = |kind| v1::HealthCheck { kind: Some(kind), ..Default::default() };
@@ -196,20 +196,20 @@ async fn what_is_wrong_is_said_in_one_sentence() {
         (check(v1::HealthCheck { interval_ms: 3, ..Default::default() }), "interval_ms is 3"),
     ];
     for (request, part) in cases {
-        let refusal = services.register_instance(Request::new(request)).await.expect_err(part);
-        assert_eq!(from_status(&refusal).code(), ErrorCode::InvalidArgument);
-        assert!(refusal.message().contains(part), "{:?} lacks {part:?}", refusal.message());
+        let status = services.register_instance(Request::new(request)).await.expect_err(part);
+        assert_eq!(from_status(&status).code(), ErrorCode::InvalidArgument);
+        assert!(status.message().contains(part), "{:?} lacks {part:?}", status.message());
     }
     let nothing = v1::DeregisterInstanceRequest::default();
     let both = v1::DeregisterInstanceRequest { instance: 1, address: "h1:80".into(), ..Default::default() };
     for request in [nothing, both] {
-        let refusal = services.deregister_instance(Request::new(request)).await.expect_err("names no one");
-        assert_eq!(from_status(&refusal).code(), ErrorCode::InvalidArgument);
+        let status = services.deregister_instance(Request::new(request)).await.expect_err("the instance is missing or ambiguous");
+        assert_eq!(from_status(&status).code(), ErrorCode::InvalidArgument);
     }
     let balance = v1::ConfigureServiceRequest { service: "shop".into(), balance: 9, ..Default::default() };
-    let refusal = services.configure_service(Request::new(balance)).await.expect_err("no such balance");
-    assert!(refusal.message().contains("balance is 9"), "{}", refusal.message());
+    let status = services.configure_service(Request::new(balance)).await.expect_err("no such balance");
+    assert!(status.message().contains("balance is 9"), "{}", status.message());
     let unknown = v1::ConfigureServiceRequest { service: "shop".into(), ..Default::default() };
-    let refusal = services.configure_service(Request::new(unknown)).await.expect_err("no such service");
-    assert_eq!(from_status(&refusal).code(), ErrorCode::UnknownService);
+    let status = services.configure_service(Request::new(unknown)).await.expect_err("no such service");
+    assert_eq!(from_status(&status).code(), ErrorCode::UnknownService);
 }

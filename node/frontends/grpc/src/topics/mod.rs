@@ -6,7 +6,7 @@ use weft_control::metadata::topics as backend;
 use weft_proto::v1;
 use weft_proto::v1::topics_server::{self, TopicsServer};
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Topics`. Cheap to clone.
 #[derive(Clone)]

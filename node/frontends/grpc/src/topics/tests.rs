@@ -1,4 +1,4 @@
-//! Topics and groups as clients ask for them.
+//! Tests of the `Topics` service against a fake registry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use weft_proto::v1::{ErrorCode, Retry};
 
 use super::*;
 
-/// Owners that answer for what is told.
+/// Fake shard leaders that return fixed statistics.
 struct FakeOwners {
-    /// Questions that stay unanswered before they answer.
+    /// The number of requests to leave unanswered.
     silent: Mutex<u32>,
-    /// Questions that they answer before they take large events.
+    /// The number of responses that still report the old, smaller event size limit.
     behind: Mutex<u32>,
 }
 
@@ -64,7 +64,7 @@ impl PartitionOwners for FakeOwners {
                 principal: "anonymous".into(),
                 name: String::new(),
             };
-            // 10 events a second, 50 ms each, and 20 ms that they waited.
+            // 10 events per second, each processed for 50 ms after waiting for 20 ms.
             let flow = FlowCounts {
                 over_ms: 10_000,
                 in_flight: 1,
@@ -135,12 +135,12 @@ impl TestFrontend {
 async fn topics_are_created_listed_described_and_deleted() {
     let mut frontend = open().await;
     *frontend.owners.silent.lock() = 0;
-    // Topic 1 has one partition; 1/1, whose owner is silent, is not waited for.
+    // Topic 1 gets a single partition, so creation does not wait for partition 1/1, whose leader never responds.
     let topic = frontend.create("orders", 1).await.expect("created");
     assert_eq!((topic.id, topic.partitions, topic.namespace.as_str(), topic.created_ms), (1, 1, "default", 5));
     *frontend.owners.silent.lock() = 2;
     frontend.create("alerts", 3).await.expect("created once the owners answer");
-    assert_eq!(*frontend.owners.silent.lock(), 0, "owners were asked until they answered");
+    assert_eq!(*frontend.owners.silent.lock(), 0, "owners were polled until they answered");
 
     let listed = frontend.client.list_topics(v1::ListTopicsRequest::default()).await.expect("listed").into_inner();
     assert_eq!(listed.topics.iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(), ["alerts", "orders"]);
@@ -191,7 +191,8 @@ async fn topics_are_created_listed_described_and_deleted() {
     let flow = v1::DescribeFlowRequest { topic: "alerts".into(), response_ms: 600, ..Default::default() };
     let flow = frontend.client.describe_flow(flow).await.expect("described").into_inner().groups.remove(0);
     assert_eq!((flow.group.as_str(), flow.consumers, flow.in_flight, flow.waiting), ("g", 1, 3, 9));
-    // The consumer is busy for half of the time for each partition: between 7/8 and all of it, by how many shards they are on.
+    // Each partition keeps the consumer busy half of the time. Its total utilization is between 7/8 and 1, depending on
+    // how many shards the partitions are on.
     assert!(flow.arrivals_per_s == 30.0 && (29.0..34.0).contains(&flow.service_ms), "{flow:?}");
     assert_eq!(flow.consumers_needed, Some(2), "one consumer is too slow");
     frontend.client.delete_group(delete_group(named("alerts", "g"))).await.expect("deleted");
@@ -220,9 +221,9 @@ async fn topics_are_created_listed_described_and_deleted() {
 }
 
 #[tokio::test]
-async fn who_has_a_topic_take_larger_events_is_answered_when_its_owners_do() {
+async fn raising_event_size_limit_waits_for_shard_leaders() {
     let mut frontend = open().await;
-    // Changes of topics are of feature level 2.
+    // Configuring a topic requires feature level 2.
     for id in 1..=3 {
         let node = Some(NodeRecord { generation: 2, level_max: 2, ..record(id) });
         frontend.registry.run(Command::RegisterNode(RegisterNode { node }));
@@ -237,21 +238,21 @@ async fn who_has_a_topic_take_larger_events_is_answered_when_its_owners_do() {
     assert_eq!(
         (topic.event_bytes_max, *frontend.owners.behind.lock()),
         (4 << 20, 0),
-        "they were asked until they knew"
+        "owners were polled until they reported the new limit"
     );
 }
 
 #[tokio::test]
-async fn refusals_carry_code_and_retry() {
+async fn errors_include_code_and_retry_advice() {
     let mut frontend = open().await;
-    let refused = frontend.create("no spaces", 1).await.expect_err("refused");
-    assert_eq!((refused.code(), refused.retry()), (ErrorCode::InvalidArgument, Retry::Never));
-    assert!(refused.message.contains("contains ' '"), "{}", refused.message);
+    let rejected = frontend.create("no spaces", 1).await.expect_err("refused");
+    assert_eq!((rejected.code(), rejected.retry()), (ErrorCode::InvalidArgument, Retry::Never));
+    assert!(rejected.message.contains("contains ' '"), "{}", rejected.message);
     frontend.create("orders", 1).await.expect("created");
     assert_eq!(frontend.create("orders", 1).await.expect_err("twice").code(), ErrorCode::TopicExists);
     *frontend.registry.broken.lock() = Some(error(ErrorCode::NoOwner, "no leader"));
-    let refused = frontend.create("more", 1).await.expect_err("no leader");
-    assert_eq!((refused.code(), refused.retry()), (ErrorCode::NoOwner, Retry::Same));
+    let rejected = frontend.create("more", 1).await.expect_err("no leader");
+    assert_eq!((rejected.code(), rejected.retry()), (ErrorCode::NoOwner, Retry::Same));
     let bad = v1::ListTopicsRequest { namespace: "a/b".into(), ..Default::default() };
     assert_eq!(
         frontend.client.list_topics(bad).await.map(drop).expect_err("refused").code(),

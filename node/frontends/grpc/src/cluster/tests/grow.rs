@@ -1,4 +1,4 @@
-//! Nodes that are drained and removed, leaders that are spread, and the end of an upgrade.
+//! Tests of draining and removing nodes, rebalancing leaders, and finalizing an upgrade.
 
 use weft_proto::internal::v1::ShardMoved;
 
@@ -7,21 +7,21 @@ use super::*;
 impl TestFrontend {
     async fn drain(&mut self, node: &str) -> Result<Vec<String>, v1::Error> {
         let request = v1::DrainNodeRequest { node: node.into(), ..Default::default() };
-        let answer = self.client.drain_node(request).await;
-        answer.map(|answer| answer.into_inner().warnings).map_err(|status| from_status(&status))
+        let response = self.client.drain_node(request).await;
+        response.map(|response| response.into_inner().warnings).map_err(|status| from_status(&status))
     }
 
     async fn remove(&mut self, node: &str) -> Result<(), v1::Error> {
-        let answer = self.client.remove_node(v1::RemoveNodeRequest { node: node.into() }).await;
-        answer.map(drop).map_err(|status| from_status(&status))
+        let response = self.client.remove_node(v1::RemoveNodeRequest { node: node.into() }).await;
+        response.map(drop).map_err(|status| from_status(&status))
     }
 
     pub(super) async fn finalize(&mut self) -> Result<u32, v1::Error> {
-        let answer = self.client.finalize_upgrade(v1::FinalizeUpgradeRequest {}).await;
-        answer.map(|answer| answer.into_inner().feature_level).map_err(|status| from_status(&status))
+        let response = self.client.finalize_upgrade(v1::FinalizeUpgradeRequest {}).await;
+        response.map(|response| response.into_inner().feature_level).map_err(|status| from_status(&status))
     }
 
-    /// The node starts anew as a version that knows feature level 2.
+    /// Registers the node again, as if it had restarted with a version that supports feature level 2.
     pub(super) fn upgrade(&self, id: u64) {
         let node = NodeRecord { generation: 2, level_max: 2, version: "9".into(), ..record(id) };
         self.registry.run(Command::RegisterNode(RegisterNode { node: Some(node) }));
@@ -29,29 +29,29 @@ impl TestFrontend {
 }
 
 #[track_caller]
-fn refused<T>(answer: Result<T, v1::Error>, code: ErrorCode, part: &str) {
-    let error = answer.err().expect("it is refused");
+fn refused/*=>assert_rejected*/<T>(result: Result<T, v1::Error>, code: ErrorCode, part: &str) {
+    let error = result.err().expect("the request is rejected");
     assert!(error.code() == code && error.message.contains(part), "{error:?}");
 }
 
 #[tokio::test]
-async fn an_upgrade_ends_when_all_nodes_know_more() {
+async fn finalize_requires_all_nodes_to_support_the_level() {
     let mut frontend = open().await;
-    assert_eq!(frontend.finalize().await, Ok(1), "there is nothing to end");
+    assert_eq!(frontend.finalize().await, Ok(1), "there is nothing to finalize");
     refused(frontend.drain("n3").await, ErrorCode::FeatureLevel, "weft cluster upgrade finalize");
     frontend.upgrade(1);
     frontend.upgrade(2);
     refused(frontend.finalize().await, ErrorCode::FeatureLevel, "\"n3\"");
     frontend.upgrade(3);
     assert_eq!(frontend.finalize().await, Ok(2));
-    assert_eq!(frontend.finalize().await, Ok(2), "once more does no harm");
+    assert_eq!(frontend.finalize().await, Ok(2), "finalizing is idempotent");
 }
 
 #[tokio::test]
-async fn a_node_that_runs_is_removed_once_it_holds_nothing() {
+async fn live_node_is_removed_only_after_draining() {
     let mut frontend = open().await;
     (1..=3).for_each(|id| frontend.upgrade(id));
-    frontend.finalize().await.expect("all know the level");
+    frontend.finalize().await.expect("all nodes support the level");
     refused(
         frontend.remove("n3").await,
         ErrorCode::FailedPrecondition,
@@ -72,22 +72,22 @@ async fn a_node_that_runs_is_removed_once_it_holds_nothing() {
     let row = |shard| PlannedShard { shard, nodes: vec![1, 2], preferred: 1 };
     frontend.registry.run(Command::PlanShards(PlanShards { base_version, shards: (0..3).map(row).collect() }));
     for shard in 0..3 {
-        let kept = frontend.registry.state.lock().shard(ShardId(shard)).expect("a row").target.clone();
-        let replica_ids = kept.iter().map(|replica| replica.replica_id).collect();
+        let target = frontend.registry.state.lock().shard(ShardId(shard)).expect("a row").target.clone();
+        let replica_ids = target.iter().map(|replica| replica.replica_id).collect();
         frontend.registry.run(Command::ShardMoved(ShardMoved { shard, replica_ids }));
     }
     refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds a vote in the registry");
     frontend.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1, 2] }));
     frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1, 2] }));
-    frontend.remove("n3").await.expect("it holds nothing any more");
+    frontend.remove("n3").await.expect("the node is drained");
     refused(frontend.remove("n3").await, ErrorCode::NotFound, "there is no node \"n3\" any more");
 }
 
 #[tokio::test]
-async fn a_dead_node_with_the_last_copy_is_neither_drained_nor_removed() {
+async fn dead_node_with_last_replica_cannot_be_drained_or_removed() {
     let mut frontend = open().await;
     (1..=3).for_each(|id| frontend.upgrade(id));
-    frontend.finalize().await.expect("all know the level");
+    frontend.finalize().await.expect("all nodes support the level");
     frontend.registry.change(|view| {
         for id in [1, 2] {
             view.members.insert(NodeId(id), member(id, &format!("n{id}"), MemberState::Down));
@@ -99,11 +99,11 @@ async fn a_dead_node_with_the_last_copy_is_neither_drained_nor_removed() {
 }
 
 #[tokio::test]
-async fn leaders_are_spread_over_the_nodes_that_are_there() {
+async fn rebalance_spreads_leaders_over_live_nodes() {
     let mut frontend = open().await;
     let spread = async |frontend: &mut TestFrontend| {
-        let answer = frontend.client.rebalance(v1::RebalanceRequest {}).await.expect("an answer");
-        answer.into_inner().leaders_moved
+        let response = frontend.client.rebalance(v1::RebalanceRequest {}).await.expect("a response");
+        response.into_inner().leaders_moved
     };
     assert_eq!(spread(&mut frontend).await, 2, "node 1 should lead all four");
     assert_eq!(spread(&mut frontend).await, 0);

@@ -1,4 +1,4 @@
-//! Instances that say GOAWAY with a call under way: it names the last stream that they have processed.
+//! Tests of instances that send GOAWAY while a call is in flight. The frame names the last stream that they processed.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -16,8 +16,8 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
 }
 
-/// Speaks HTTP/2 until the head of a call comes, then leaves: `last` is the last stream that it says to have processed.
-async fn leave(mut io: DuplexStream, last: u32, code: u32) {
+/// Serves HTTP/2 until a call's headers arrive, then sends GOAWAY with `last` as the last processed stream.
+async fn leave/*=>send_goaway*/(mut io: DuplexStream, last: u32, code: u32) {
     let mut preface = [0; PREFACE_BYTES];
     io.read_exact(&mut preface).await.expect("a preface");
     io.write_all(&frame(SETTINGS, 0, &[])).await.expect("it reads");
@@ -41,17 +41,17 @@ async fn leave(mut io: DuplexStream, last: u32, code: u32) {
 
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
-async fn what_a_goaway_says_was_not_processed_is_sent_again_and_nothing_else() {
+async fn retries_only_streams_that_goaway_reports_unprocessed() {
     let no_error = 0;
     let calm = 0xb;
     // The call is stream 1.
     for (last, code, runs) in [(0, no_error, true), (0, calm, true), (1, no_error, false), (1, calm, false)] {
         let (net, node) = world(&[80], &[]).await;
-        let mut taken = net.take(80);
+        let mut incoming = net.take(80);
         let client = node.client().await;
-        let calling = tokio::spawn(async move { call(&client, request("Unary"), "x").await.expect("answered") });
-        let first = taken.recv().await.expect("a connection");
-        // Whoever connects from now on finds an instance that stays.
+        let calling = tokio::spawn(async move { call(&client, request("Unary"), "x").await.expect("a response") });
+        let first = incoming.recv().await.expect("a connection");
+        // Later connections reach a working instance.
         let instance = Instance::start(&net, 80);
         leave(first, last, code).await;
         let answer = calling.await.expect("no panic");

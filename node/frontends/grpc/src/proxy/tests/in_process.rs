@@ -1,4 +1,4 @@
-//! Calls that other frontends make in a node.
+//! Tests of in-process calls from other frontends.
 
 use http_body_util::{BodyExt, Full};
 use tonic::body::Body;
@@ -7,24 +7,24 @@ use weft_cluster::caller::Caller;
 use super::*;
 use crate::proxy::GrpcProxy;
 
-async fn answer(node: &MeshTestNode, method: &str, data: &'static str) -> http::Response<Body> {
+async fn answer/*=>call_in_process*/(node: &MeshTestNode, method: &str, data: &'static str) -> http::Response<Body> {
     let request = request(method).map(|()| Body::new(Full::new(Bytes::from(data))));
     GrpcProxy::new(node.calls.clone()).answer(request, Caller::anonymous()).await
 }
 
 #[tokio::test]
-async fn a_call_from_within_is_answered_with_its_trailers() {
+async fn in_process_call_returns_trailers() {
     let (net, node) = world(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let answer = answer(&node, "Unary", "hello").await;
     assert_eq!(answer.headers()["answer-bin"], "AAEC");
-    let whole = answer.into_body().collect().await.expect("it comes to its end");
+    let whole = answer.into_body().collect().await.expect("the body is complete");
     assert_eq!(whole.trailers().expect("they come last")["grpc-status"], "0");
     assert_eq!(whole.to_bytes(), "hello");
 }
 
 #[tokio::test]
-async fn a_call_from_within_that_fails_has_a_status() {
+async fn failed_in_process_call_returns_status() {
     let (_net, node) = world(&[80], &[]).await;
     let answer = answer(&node, "Unary", "hello").await;
     let status = tonic::Status::from_header_map(answer.headers()).expect("a status without a body");
@@ -32,7 +32,7 @@ async fn a_call_from_within_that_fails_has_a_status() {
 }
 
 #[tokio::test]
-async fn whoever_waits_no_more_cancels_the_call() {
+async fn dropping_future_or_response_cancels_call() {
     let (net, node) = world(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     tokio::select! {
@@ -40,7 +40,7 @@ async fn whoever_waits_no_more_cancels_the_call() {
         () = until(|| instance.calls() == 1) => {}
     }
     until(|| instance.cut() == 1 && node.calls.metrics().open.get() == 0).await;
-    // So does whoever reads no more.
+    // Dropping the response cancels the call too.
     drop(answer(&node, "Pour", "").await);
     until(|| node.calls.metrics().open.get() == 0).await;
 }

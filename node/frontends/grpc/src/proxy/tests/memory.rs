@@ -1,17 +1,17 @@
-//! What calls that end badly leave in memory. The bytes are counted that this thread takes and gives back: everything of
-//! the test runs on it, other tests do not.
+//! Checks that failed calls leak no memory. Allocations are counted per thread, and the whole test runs on one thread,
+//! so other tests do not affect it.
 
 use std::hint::black_box;
 
 use super::*;
 
-/// Calls before it is counted: connections, tables and lists have got their sizes.
-const ROUNDS_BEFORE: usize = 30;
-/// Calls that are counted, in rounds of `BAD.len() + 4`.
+/// Warm-up rounds, in which connections, tables and lists grow to their final size.
+const ROUNDS_BEFORE/*=>WARM_UP_ROUNDS*/: usize = 30;
+/// Rounds per measured batch. Each round makes `BAD.len() + 4` calls.
 const ROUNDS: usize = 60;
-/// How often they are counted, until less is left than this: some 20 bytes of each.
+/// The test passes if one of this many batches retains less than `RETAINED_BYTES_MAX`, about 20 bytes per call.
 const BATCHES_MAX: usize = 4;
-const LEFT_BYTES_MAX: i64 = 24 << 10;
+const LEFT_BYTES_MAX/*=>RETAINED_BYTES_MAX*/: i64 = 24 << 10;
 /// QUIC keeps about 350 bytes for each of the first 4,096 streams that a peer opens, and reuses them from then on.
 const LINK_STREAMS: usize = 4_096;
 
@@ -32,13 +32,13 @@ const BAD: [&str; 13] = [
     "Trailers_65",
 ];
 
-/// Makes streaming calls until QUIC reuses its buffers. Otherwise the stream of each round uses most of `LEFT_BYTES_MAX`.
+/// Makes streaming calls until QUIC reuses its buffers. Otherwise the stream of each round uses most of `RETAINED_BYTES_MAX`.
 async fn fill_stream_pool(client: &h2::client::SendRequest<Bytes>) {
     for _ in 0..LINK_STREAMS {
         let mut ready = client.clone().ready().await.expect("open");
         let (response, mut send) = ready.send_request(request("Stream"), false).expect("sent");
-        let mut body = response.await.expect("the head comes first").into_body();
-        send.send_data(Bytes::new(), true).expect("taken");
+        let mut body = response.await.expect("response headers").into_body();
+        send.send_data(Bytes::new(), true).expect("sent");
         assert!(body.data().await.is_none());
         assert_eq!(body.trailers().await.expect("whole").expect("there")["grpc-status"], "0");
     }
@@ -46,7 +46,7 @@ async fn fill_stream_pool(client: &h2::client::SendRequest<Bytes>) {
 
 async fn round(client: &h2::client::SendRequest<Bytes>, instance: &Instance) {
     for method in BAD {
-        // It says one thing or another; what is left of it is what counts.
+        // The outcome is irrelevant. The test checks only the memory that the call retains.
         let _ = call(client, request(method), "hello").await;
     }
     let mut nowhere = request("Unary");
@@ -54,23 +54,23 @@ async fn round(client: &h2::client::SendRequest<Bytes>, instance: &Instance) {
     let mut late = request("Unary");
     late.headers_mut().insert("grpc-timeout", HeaderValue::from_static("0n"));
     for refused in [nowhere, late] {
-        assert_ne!(call(client, refused, "x").await.expect("answered").status().code(), tonic::Code::Ok);
+        assert_ne!(call(client, refused, "x").await.expect("a response").status().code(), tonic::Code::Ok);
     }
-    // Given up: as a whole, and on a stream of its own.
+    // Cancel a call sent as one frame, then a call on its own stream.
     for whole in [true, false] {
         let calls = instance.calls();
         let cut = instance.cut();
         let mut ready = client.clone().ready().await.expect("open");
-        let given_up = ready.send_request(request("Silent"), whole).expect("sent");
+        let cancelled = ready.send_request(request("Silent"), whole).expect("sent");
         until(|| instance.calls() > calls).await;
-        drop(given_up);
+        drop(cancelled);
         until(|| instance.cut() > cut).await;
     }
 }
 
 #[test]
 fn calls_that_end_badly_leave_no_memory() {
-    // What is logged would be kept until the test has ended.
+    // The test harness would hold captured log output in memory until the test ends.
     let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (near, far, client, instance) = runtime.block_on(async {
@@ -90,17 +90,17 @@ fn calls_that_end_badly_leave_no_memory() {
         });
     };
     rounds(ROUNDS_BEFORE);
-    // What leaks does so in every batch; a buffer that has found its size does it in one.
-    let mut left = Vec::new();
-    while left.last().is_none_or(|bytes| *bytes >= LEFT_BYTES_MAX) {
-        assert!(left.len() < BATCHES_MAX, "so many bytes are left each time: {left:?}");
-        left.push(allocation_counter::measure(|| rounds(ROUNDS)).bytes_current);
+    // A leak shows in every batch, while a growing buffer shows in only one.
+    let mut retained = Vec::new();
+    while retained.last().is_none_or(|bytes| *bytes >= LEFT_BYTES_MAX) {
+        assert!(retained.len() < BATCHES_MAX, "bytes retained by each batch: {retained:?}");
+        retained.push(allocation_counter::measure(|| rounds(ROUNDS)).bytes_current);
     }
-    // It would be seen.
-    let mut kept = Vec::new();
-    let left = allocation_counter::measure(|| {
+    // Check that the measurement would detect a leak.
+    let mut leak = Vec::new();
+    let retained = allocation_counter::measure(|| {
         rounds(1);
-        kept = black_box(vec![1; 8 * LEFT_BYTES_MAX as usize]);
+        leak = black_box(vec![1; 8 * LEFT_BYTES_MAX as usize]);
     });
-    assert!(left.bytes_current > LEFT_BYTES_MAX, "{left:?}");
+    assert!(retained.bytes_current > LEFT_BYTES_MAX, "{retained:?}");
 }

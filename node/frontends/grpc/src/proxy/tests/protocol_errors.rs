@@ -1,11 +1,11 @@
-//! Instances and clients that do what they must not.
+//! Tests of instances and clients that violate the protocol.
 
 use weft_net::endpoint::testing;
 
 use super::*;
 
-/// Answers that a gRPC client could not read, and what is said of them.
-const WRONG: [(&str, &str); 6] = [
+/// Methods with responses that are not valid gRPC, each with part of the expected error message.
+const WRONG/*=>MALFORMED_RESPONSES*/: [(&str, &str); 6] = [
     ("WrongHead", "grpc-status \"99\""),
     ("EmptyHead", "without a grpc-status"),
     ("WrongStatus", "grpc-status \"fine, thanks\""),
@@ -19,15 +19,15 @@ async fn instances_that_misbehave_end_their_calls_in_time() {
     let (net, node) = world(&[80], &[]).await;
     let client = node.client().await;
     let garbage: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n                        ";
-    for (says, part) in [(None, "within 1s"), (Some(garbage), "HTTP/2")] {
-        let _instance = Instance::other(&net, 80, says);
-        let answer = call(&client, request("Unary"), "x").await.expect("answered");
+    for (greeting, part) in [(None, "within 1s"), (Some(garbage), "HTTP/2")] {
+        let _instance = Instance::other(&net, 80, greeting);
+        let answer = call(&client, request("Unary"), "x").await.expect("a response");
         assert_eq!(answer.code(), ErrorCode::Unreachable);
         assert!(answer.status().message().contains(part), "{:?}", answer.status());
-        assert!(!node.failed.lock().is_empty(), "the room of the instances is told");
+        assert!(!node.failed.lock().is_empty(), "the connection failure is reported");
     }
     let instance = Instance::start(&net, 80);
-    let answer = call(&client, request("Vanish"), "x").await.expect("answered");
+    let answer = call(&client, request("Vanish"), "x").await.expect("a response");
     assert_eq!((answer.code(), answer.status().code()), (ErrorCode::OutcomeUnknown, tonic::Code::Unknown));
     let answer = call(&client, request("Reset"), "x").await.expect_err("the reset passes");
     assert_eq!(answer.reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
@@ -48,38 +48,38 @@ async fn a_body_that_lies_about_its_length_ends_the_call() {
 }
 
 #[tokio::test]
-async fn a_call_that_comes_back_ends_as_a_loop() {
+async fn detects_call_loop() {
     let (net, node) = world(&[80], &[]).await;
     node.answer_at(&net, 80);
     let client = node.client().await;
-    let answer = call(&client, request("Unary"), "x").await.expect("answered");
+    let answer = call(&client, request("Unary"), "x").await.expect("a response");
     assert_eq!((answer.code(), answer.status().code()), (ErrorCode::Loop, tonic::Code::FailedPrecondition));
     assert!(answer.status().message().contains("t.Echo"), "{:?}", answer.status());
     let made = node.calls.metrics().calls.get_or_create_owned(&label()).get();
     let hops_max = 8;
-    assert_eq!(made, hops_max, "it was not made again");
+    assert_eq!(made, hops_max, "the call was not retried");
 
-    // A program that passes metadata on brings it back, too, and goes on.
+    // An application that propagates metadata also sends `weft-hops` back. Below the limit, the call proceeds.
     let (net, node) = world(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut passed_on = request("Unary");
     passed_on.headers_mut().insert("weft-hops", HeaderValue::from_static("7"));
-    call(&client, passed_on, "x").await.expect("answered");
+    call(&client, passed_on, "x").await.expect("a response");
     assert_eq!(instance.seen.lock().headers["weft-hops"], "8");
     let mut wrong = request("Unary");
     wrong.headers_mut().insert("weft-hops", HeaderValue::from_static("many"));
-    assert_eq!(call(&client, wrong, "x").await.expect("answered").code(), ErrorCode::InvalidArgument);
+    assert_eq!(call(&client, wrong, "x").await.expect("a response").code(), ErrorCode::InvalidArgument);
 }
 
 #[tokio::test]
-async fn an_answer_that_no_client_can_read_becomes_a_clear_status() {
+async fn malformed_response_becomes_outcome_unknown() {
     let (net, node) = world(&[80], &[]).await;
     let (near_net, near, _far) = pair(2).await;
     let _instances = [Instance::start(&net, 80), Instance::start(&near_net, 80)];
     for client in [node.client().await, near.client().await] {
         for (method, part) in WRONG {
-            let answer = call(&client, request(method), "x").await.expect("answered");
+            let answer = call(&client, request(method), "x").await.expect("a response");
             assert_eq!((answer.code(), answer.status().code()), (ErrorCode::OutcomeUnknown, tonic::Code::Unknown));
             assert!(answer.status().message().contains(part), "{method}: {:?}", answer.status());
         }
@@ -87,7 +87,7 @@ async fn an_answer_that_no_client_can_read_becomes_a_clear_status() {
 }
 
 #[tokio::test]
-async fn what_came_of_an_answer_is_delivered_before_how_it_ended() {
+async fn partial_response_is_delivered_before_error() {
     use tonic::Code;
     let (net, node) = world(&[80], &[]).await;
     let (near_net, near, _far) = pair(2).await;
@@ -108,20 +108,20 @@ async fn what_came_of_an_answer_is_delivered_before_how_it_ended() {
 }
 
 #[tokio::test]
-async fn headers_of_an_answer_pass_whole_or_end_the_call() {
+async fn response_headers_pass_intact_or_fail_the_call() {
     let (net, node) = world(&[80], &[]).await;
     let (near_net, near, _far) = pair(2).await;
     let _instances = [Instance::start(&net, 80), Instance::start(&near_net, 80)];
     for client in [node.client().await, near.client().await] {
         for part in ["Head", "Trailers", "Many"] {
-            let answer = call(&client, request(&format!("{part}_63")), "x").await.expect("answered");
+            let answer = call(&client, request(&format!("{part}_63")), "x").await.expect("a response");
             assert_eq!(answer.status().code(), tonic::Code::Ok, "{part}");
             let bytes = |headers: &http::HeaderMap| headers.iter().map(|(_, value)| value.len()).sum::<usize>();
             let fillers = if part == "Many" { 63 * 16 * 17 } else { (63 << 10) - 47 };
             assert!(bytes(&answer.headers) + bytes(&answer.trailers) > fillers, "{part}");
-            // Little above the limit, and above all that h2 is let see.
+            // Sizes slightly over the limit, and sizes over the larger limit that h2 itself enforces.
             for kib in [65, 100, 300, 3_000] {
-                let answer = call(&client, request(&format!("{part}_{kib}")), "x").await.expect("answered");
+                let answer = call(&client, request(&format!("{part}_{kib}")), "x").await.expect("a response");
                 let status = answer.status();
                 assert_eq!((answer.code(), status.code()), (ErrorCode::OutcomeUnknown, tonic::Code::Unknown), "{part}");
                 assert!(status.message().contains("calls.header_bytes_max"), "{part} of {kib} KiB: {status:?}");
@@ -146,28 +146,28 @@ async fn an_instance_is_called_over_tls_if_its_certificate_is_good() {
             weft_proto::internal::v1::InstanceRecord { tls: true, tls_ca_pem, tls_name, ..record(1, node.id(), port) };
         node.view.send_replace(Arc::new(view(node.id(), &[record], &[])));
     };
-    let its = ca.issued().cert_pem;
+    let ca_pem = ca.issued().cert_pem;
     let other = authority().issued().cert_pem;
     for (trusted, name, part) in
-        [(its.clone(), "", "TLS: "), (other, "echo.example", "TLS: "), ("".into(), "", "tls_ca")]
+        [(ca_pem.clone(), "", "TLS: "), (other, "echo.example", "TLS: "), ("".into(), "", "tls_ca")]
     {
         secure(80, trusted, name);
-        let answer = call(&client, request("Unary"), "x").await.expect("answered");
+        let answer = call(&client, request("Unary"), "x").await.expect("a response");
         assert_eq!(answer.code(), ErrorCode::Unreachable);
         assert!(answer.status().message().contains(part), "{part}: {:?}", answer.status());
     }
-    secure(80, its.clone(), "echo.example");
-    let answer = call(&client, request("Unary"), "hello").await.expect("answered");
+    secure(80, ca_pem.clone(), "echo.example");
+    let answer = call(&client, request("Unary"), "hello").await.expect("a response");
     assert_eq!((&answer.data[..], answer.status().code()), (&b"hello"[..], tonic::Code::Ok));
     {
         let seen = instance.seen.lock();
         assert_eq!((seen.calls, &*seen.uri), (1, "https://shop.example/t.Echo/Unary"));
     }
 
-    // Servers that know no newer version than 1.2 are called, too.
+    // Instances that support only TLS 1.2 work too.
     let acceptor = testing::old_acceptor(&ca, &*net, "echo.example");
     let older = Instance::secure(&net, 81, acceptor);
-    secure(81, its, "echo.example");
-    let answer = call(&client, request("Unary"), "hello").await.expect("answered");
+    secure(81, ca_pem, "echo.example");
+    let answer = call(&client, request("Unary"), "hello").await.expect("a response");
     assert_eq!((answer.status().code(), older.calls()), (tonic::Code::Ok, 1));
 }

@@ -1,14 +1,14 @@
-//! What nobody reads waits, within its bounds, and stops nothing else.
+//! Tests that unread responses are buffered within their limits and do not block other calls.
 
 use h2::client::{ResponseFuture, SendRequest};
 
 use super::*;
 
-/// As many calls as share one connection to an instance.
+/// A number of calls that fits on one connection to an instance.
 const UNREAD: usize = 60;
 const MIB: usize = 1 << 20;
 
-/// Calls whose answers nobody reads.
+/// Starts calls whose responses are not read.
 async fn unread(client: &SendRequest<Bytes>, method: &str, calls: usize) -> Vec<ResponseFuture> {
     let mut held = Vec::new();
     for _ in 0..calls {
@@ -18,16 +18,16 @@ async fn unread(client: &SendRequest<Bytes>, method: &str, calls: usize) -> Vec<
     held
 }
 
-/// A call that is none of theirs: it has a large request and a large answer.
-async fn goes_on(client: &SendRequest<Bytes>) {
+/// Asserts that an unrelated call with a large request and response completes.
+async fn goes_on/*=>assert_large_call_succeeds*/(client: &SendRequest<Bytes>) {
     let whole = Bytes::from(vec![7; MIB]);
     let answered = tokio::time::timeout(Duration::from_secs(60), call(client, request("Unary"), whole.clone())).await;
-    let answer = answered.expect("it does not wait for others").expect("answered");
+    let answer = answered.expect("it does not wait for others").expect("a response");
     assert!(answer.data == whole, "{} bytes came: {:?}", answer.data.len(), answer.status());
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_stop_no_other_call() {
+async fn unread_responses_do_not_block_other_calls() {
     let (net, node) = world(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let slow = node.client().await;
@@ -35,7 +35,7 @@ async fn answers_that_nobody_reads_stop_no_other_call() {
     let held = unread(&slow, "Pour", UNREAD).await;
     until(|| instance.calls() == UNREAD).await;
     let metrics = node.calls.metrics();
-    // As much has come as may.
+    // Wait until the node has buffered the responses.
     until(|| metrics.unread_bytes.get() > (UNREAD * 100_000) as i64).await;
     goes_on(&other).await;
     assert_eq!(metrics.connects.get(), 1, "all went over one connection");
@@ -44,7 +44,7 @@ async fn answers_that_nobody_reads_stop_no_other_call() {
 }
 
 #[tokio::test]
-async fn many_small_messages_that_nobody_reads_end_no_connection() {
+async fn many_small_unread_messages_do_not_close_connection() {
     let (net, node) = world(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let slow = node.client().await;
@@ -58,7 +58,7 @@ async fn many_small_messages_that_nobody_reads_end_no_connection() {
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_stop_no_other_call_over_a_link() {
+async fn unread_responses_do_not_block_other_calls_over_link() {
     let (net, near, far) = pair(2).await;
     let instance = Instance::start(&net, 80);
     let slow = near.client().await;
@@ -71,7 +71,7 @@ async fn answers_that_nobody_reads_stop_no_other_call_over_a_link() {
 }
 
 #[tokio::test]
-async fn calls_that_hold_more_than_there_is_for_all_end_and_say_so() {
+async fn aborts_calls_over_unread_bytes_limit() {
     let config = CallsConfig { unread_bytes_max: bytesize::ByteSize::kib(256), ..CallsConfig::default() };
     let (net, node) = configured(config).await;
     let instance = Instance::start(&net, 80);
@@ -79,13 +79,13 @@ async fn calls_that_hold_more_than_there_is_for_all_end_and_say_so() {
     let other = node.client().await;
     let held = unread(&slow, "Pour", 10).await;
     until(|| instance.calls() == 10).await;
-    // Some fit, all others end.
+    // A few calls fit in the budget, and the rest are aborted.
     until(|| node.calls.metrics().open.get() < 5).await;
     assert!(node.calls.metrics().unread_bytes.get() <= 256 << 10);
     let mut limits = 0;
-    // At one time: what is unread of one would hold up the others at the client.
+    // Read concurrently, because one call's unread data would block the others on the client's connection.
     for answer in futures::future::join_all(held.into_iter().map(receive)).await {
-        let answer = answer.expect("answered");
+        let answer = answer.expect("a response");
         if answer.status().code() != tonic::Code::Ok {
             assert_eq!(answer.code(), ErrorCode::OutcomeUnknown);
             limits += usize::from(answer.status().message().contains("calls.unread_bytes_max"));
