@@ -12,7 +12,7 @@ use super::failure::Failure;
 use super::output::Output;
 use super::scaling::held;
 use super::server::Target;
-use weft_node::Set;
+use weft_node::StatefulSetPod;
 
 /// Between two looks at what the node still holds, and whether it is to go at all.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -21,12 +21,12 @@ const TRIES: u32 = 3;
 
 pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
-    let set = Set::of(pod).map_err(Failure::failed)?;
-    let mut beyond = set.is_beyond().await;
+    let set = StatefulSetPod::of(pod).map_err(Failure::failed)?;
+    let mut beyond = set.is_scaled_away().await;
     for _ in 1..TRIES {
         if beyond.is_err() {
             sleep(LOOK_EVERY).await;
-            beyond = set.is_beyond().await;
+            beyond = set.is_scaled_away().await;
         }
     }
     if let Ok(true) = beyond {
@@ -43,10 +43,10 @@ pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mu
 
 /// Drains and removes a node; false if its StatefulSet has a place for it again. Whatever is in the way is waited for: the pod's
 /// grace period ends it, and then its volume still has what it held.
-async fn leave(set: &Set, node: &str, client: &Client) -> bool {
+async fn leave(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
     let cluster = client.cluster();
     loop {
-        if let Ok(false) = set.is_beyond().await {
+        if let Ok(false) = set.is_scaled_away().await {
             let undone = cluster.undrain(node).await;
             if undone.is_ok() {
                 return false;
@@ -62,10 +62,10 @@ async fn leave(set: &Set, node: &str, client: &Client) -> bool {
 }
 
 /// Does what can be done now; true once the node is out of the cluster.
-async fn step(set: &Set, node: &str, cluster: &Cluster) -> Result<bool, weft_sdk::Error> {
+async fn step(set: &StatefulSetPod, node: &str, cluster: &Cluster) -> Result<bool, weft_sdk::Error> {
     let members = cluster.members().await?;
     // All that go at once, so that none of them gets what another gives away.
-    for member in members.iter().filter(|member| !member.draining && set.goes_with(&member.name)) {
+    for member in members.iter().filter(|member| !member.draining && set.is_removed_with(&member.name)) {
         cluster.drain(&member.name).await?;
     }
     match members.iter().find(|member| member.name == node) {

@@ -9,11 +9,11 @@ use weft_host::{Host, Listener};
 
 use crate::config::{Config, NodeConfig};
 
-/// The ports of a node, bound, and what others are told of them.
+/// A node's bound listeners, and the addresses that it advertises.
 pub(crate) struct Addresses {
     pub(crate) client: Box<dyn Listener>,
     pub(crate) admin: Box<dyn Listener>,
-    /// Each with the service of calls that name none.
+    /// The Thrift listeners, each with its default service for calls that do not name one.
     pub(crate) thrift: Vec<(Box<dyn Listener>, String)>,
     pub(crate) kafka: KafkaSockets,
     pub(crate) client_address: String,
@@ -21,10 +21,10 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Binds all ports but that of links, and finds out what others are told.
+    /// Binds every port except the peer port, and determines the advertised addresses.
     ///
     /// # Errors
-    /// Names the port that cannot be had, or the address that nobody can reach.
+    /// Fails if a port cannot be bound, or if the advertised peer address would be unreachable for other nodes.
     pub(crate) async fn open(config: &Config, host: &dyn Host) -> Result<Addresses> {
         let node = &config.node;
         let client =
@@ -49,7 +49,7 @@ impl Addresses {
         Ok(Addresses { client, admin, thrift, kafka, client_address, peer_address })
     }
 
-    /// Where this node listens; links on `peer`.
+    /// Returns all addresses that this node listens on, including `peer`, the bound address of the peer port.
     pub(crate) fn listening(&self, peer: SocketAddr) -> Vec<SocketAddr> {
         let thrift = self.thrift.iter().map(|(listener, _)| listener.local_addr());
         let kafka = self.kafka.listeners.iter().map(|(listener, _)| listener.local_addr());
@@ -81,20 +81,21 @@ fn kafka_address(config: &Config, listen: SocketAddr, peer: SocketAddr) -> Strin
     }
 }
 
-/// The address told to other nodes: the one configured, or the one that links listen on. Where that is all of this machine's,
-/// it is the one from which the seeds are reached.
+/// Returns the address advertised to other nodes: `node.peer_advertise`, or else `node.peer_listen`.
+///
+/// If the listen address is a wildcard, its IP address is replaced by the local address on the route to the seeds.
 async fn peer_address(node: &NodeConfig, host: &dyn Host) -> Result<SocketAddr> {
-    let told = node.peer_address();
-    let found = host.resolve(&told).await;
-    let found = found.with_context(|| format!("resolve the advertised peer address {told}"))?;
-    let address = *found.first().with_context(|| format!("{told} has no address"))?;
+    let advertised = node.peer_address();
+    let found = host.resolve(&advertised).await;
+    let found = found.with_context(|| format!("resolve the advertised peer address {advertised}"))?;
+    let address = *found.first().with_context(|| format!("{advertised} has no address"))?;
     if !address.ip().is_unspecified() {
         return Ok(address);
     }
     let outward = if node.peer_advertise.is_empty() { outward_ip(&node.seeds, address, host).await } else { None };
     let ip = outward.with_context(|| {
         format!(
-            "node.peer_advertise: other nodes cannot reach {told}, and there is no route to the seeds; set a \
+            "node.peer_advertise: other nodes cannot reach {advertised}, and there is no route to the seeds; set a \
              reachable address, or bind node.peer_listen to one"
         )
     })?;
@@ -107,7 +108,8 @@ async fn peer_address(node: &NodeConfig, host: &dyn Host) -> Result<SocketAddr> 
 const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// This machine's address towards the seeds, or, while none of their names resolves, towards the outside.
+/// Returns the local IP address on the route to a seed. Falls back to the default route, for example while no seed's
+/// name resolves.
 async fn outward_ip(seeds: &[String], listen: SocketAddr, host: &dyn Host) -> Option<IpAddr> {
     // A socket on `[::]` serves both families, but one on `0.0.0.0` only IPv4.
     let is_served = |ip: &IpAddr| !ip.is_unspecified() && (listen.is_ipv6() || ip.is_ipv4());
@@ -123,8 +125,9 @@ async fn outward_ip(seeds: &[String], listen: SocketAddr, host: &dyn Host) -> Op
     outside.into_iter().find_map(|ip| towards(SocketAddr::new(ip, 9)))
 }
 
-/// The IP told to clients: the one listened on, or, if that is all, the one told to other nodes.
-fn reachable(listen: SocketAddr, peer: SocketAddr) -> IpAddr {
+/// Returns the IP address advertised to clients: the listen address, or the advertised peer address if the former is a
+/// wildcard.
+fn reachable/*=>advertised_ip*/(listen: SocketAddr, peer: SocketAddr) -> IpAddr {
     if listen.ip().is_unspecified() { peer.ip() } else { listen.ip() }
 }
 
@@ -156,16 +159,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn others_are_told_the_address_that_leads_to_the_seeds() {
+    async fn advertises_local_address_on_route_to_seeds() {
         let host = Production::new(Arc::new(OsDisk));
-        let told = async |peer_advertise: &str| {
+        let advertised = async |peer_advertise: &str| {
             let seeds = vec!["127.0.0.1:9".to_owned()];
             let node = NodeConfig { seeds, peer_advertise: peer_advertise.into(), ..NodeConfig::default() };
             peer_address(&node, &host).await.map(|address| address.to_string()).map_err(|error| error.to_string())
         };
-        assert_eq!(told("").await.as_deref(), Ok("127.0.0.1:7401"));
-        assert_eq!(told("10.0.0.7:7501").await.as_deref(), Ok("10.0.0.7:7501"));
-        let refused = told("0.0.0.0:7401").await.expect_err("nobody reaches that");
-        assert!(refused.starts_with("node.peer_advertise: other nodes cannot reach 0.0.0.0:7401"), "{refused}");
+        assert_eq!(advertised("").await.as_deref(), Ok("127.0.0.1:7401"));
+        assert_eq!(advertised("10.0.0.7:7501").await.as_deref(), Ok("10.0.0.7:7501"));
+        let rejection = advertised("0.0.0.0:7401").await.expect_err("a wildcard address is unreachable");
+        assert!(rejection.starts_with("node.peer_advertise: other nodes cannot reach 0.0.0.0:7401"), "{rejection}");
     }
 }

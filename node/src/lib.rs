@@ -1,7 +1,24 @@
 //! The Weft node: configuration, startup and shutdown, the admin listener, and dispatch of peer requests.
 //!
-//! Production, `weft dev` and the simulator all call [`run`], each with its own `Host`. The `wiring` module connects the node's
-//! crates at startup, and this file shuts them down.
+//! This crate connects the node's other crates and has little logic of its own. Production, `weft dev` and the
+//! simulator all call [`run`] with a [`config::Config`], each with its own `Host`. All I/O goes through that `Host`,
+//! except in `kubernetes`, which simulated nodes do not use.
+//!
+//! - `wiring` starts the components in dependency order: local resources, links and the registry, authentication, the
+//!   broker and the mesh, the admin API, and last the listeners.
+//! - `peer` dispatches requests and streams from other nodes to those components, and `shared_limits` exchanges this
+//!   node's shares of cluster-wide limits with their coordinator.
+//! - `admin` serves health checks, metrics and the web console, whose backend is `console`.
+//! - [`config`] loads the node's settings. [`declarative`] is the text form of cluster settings, for `weft apply` and
+//!   Kubernetes annotations.
+//!
+//! Links, gossip, storage, replicas and the admin listener run on the Raft threads. Client connections, admin TLS
+//! handshakes and console pages run on the client workers (`Tasks::for_clients`), so that clients cannot delay
+//! replication.
+//!
+//! A graceful shutdown fails the readiness check, transfers leadership, moves instances to other home nodes and waits
+//! for in-flight requests, all within `node.stop_timeout`. It then stops gossip, replicas, storage and links, in that
+//! order.
 
 mod addresses;
 mod admin;
@@ -31,8 +48,8 @@ use weft_storage::Storage;
 
 use crate::config::Config;
 
-// What the command line needs beside `run`.
-pub use crate::kubernetes::Set;
+// Re-exports for the CLI.
+pub use crate::kubernetes::StatefulSetPod;
 pub use weft_auth::{TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
 pub use weft_replicas::recover;
@@ -69,7 +86,7 @@ pub async fn run_reloading(
     let started = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        // Boxed: it is large, and soon over.
+        // Boxed because the future is large and is only needed during startup.
         node = Box::pin(wiring::start(&config, &host, &tasks, &reload)) => Some(node),
     };
     let Some(node) = started else {
@@ -103,7 +120,7 @@ pub async fn run_reloading(
     failed.map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))
 }
 
-/// A node that runs.
+/// The components of a running node that take part in its shutdown.
 struct Node {
     tasks: Tasks,
     storage: Storage,
@@ -111,32 +128,34 @@ struct Node {
     gossip: Gossip,
     replicas: ReplicaManager,
     instances: InstanceManager,
-    frontend: weft_listener::ClientListener,
+    frontend/*=>client_listener*/: weft_listener::ClientListener,
     thrift: weft_frontend_thrift::ThriftListener,
     kafka: weft_frontend_kafka::KafkaListener,
     stopping: Stopping,
 }
 
-/// The steps of a stop.
+/// The signals for the phases of a graceful shutdown.
 #[derive(Default)]
-struct Stopping {
-    /// Not ready any more: hand over, finish.
+struct Stopping/*=>ShutdownSignals*/ {
+    /// Cancelled first. From then on the node reports that it is not ready, and completes its current work.
     draining: CancellationToken,
-    /// No new connection; those open end in order.
+    /// Cancelled after the drain. The listeners stop accepting connections, and close the open ones gracefully.
     listeners: CancellationToken,
 }
 
 impl Node {
-    /// Drains, then stops from the listeners inwards, and releases the data directory. Draining takes at most `timeout`:
-    /// half of it for leaderships, the rest for what clients have under way.
+    /// Drains the node, stops its components from the listeners inwards, and releases the data directory.
+    ///
+    /// Draining takes at most `timeout`: up to half of it for leadership transfers, the rest for in-flight client
+    /// requests.
     async fn stop(self, timeout: Duration) {
         tracing::info!("stopping");
         let deadline = tokio::time::Instant::now() + timeout;
-        // Balancers see it first, and send nothing new here.
+        // Fail the readiness check first, so that load balancers send no new requests to this node.
         self.stopping.draining.cancel();
-        // Others lead before clients are sent to them.
+        // Transfer leadership before clients are sent to other nodes.
         self.replicas.drain(timeout / 2).await;
-        // Other nodes become the homes of the instances here; calls under way go on.
+        // Move this node's instances to other home nodes. In-flight calls continue.
         if tokio::time::timeout_at(deadline, self.instances.leave()).await.is_err() {
             tracing::warn!(
                 "instances got no new home node within node.stop_timeout; they will move once this node is \
@@ -163,15 +182,15 @@ impl Node {
 /// unprotected client port.
 pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     let webhook_ca = &config.handlers.webhook_tls_ca;
-    let mut faults: Vec<String> = Dialer::new(host.clone(), &config.calls.tls_ca).err().into_iter().collect();
+    let mut errors: Vec<String> = Dialer::new(host.clone(), &config.calls.tls_ca).err().into_iter().collect();
     if !webhook_ca.as_os_str().is_empty() {
-        faults.extend(weft_control::handlers::roots(&**host, webhook_ca).err());
+        errors.extend(weft_control::handlers::roots(&**host, webhook_ca).err());
     }
-    faults.extend(config.open_doors());
-    faults.extend(config.tls_faults(&**host));
-    faults.extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err());
-    faults.extend(weft_auth::check_keys(&*host.disk(), &config.access).err());
-    faults
+    errors.extend(config.open_doors());
+    errors.extend(config.tls_faults(&**host));
+    errors.extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err());
+    errors.extend(weft_auth::check_keys(&*host.disk(), &config.access).err());
+    errors
 }
 
 /// Returns the node's name, which is the name in its certificate.

@@ -53,10 +53,10 @@ impl Default for AdminConfig {
 }
 
 impl AdminConfig {
-    /// Checks ranges.
+    /// Validates the section.
     ///
     /// # Errors
-    /// The first key that is out of its range, and what would be right.
+    /// Returns the first key that is out of range, with the valid range.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.tls.check("admin.tls")?;
         for (key, value) in [("connections_max", self.connections_max), ("handshakes_max", self.handshakes_max)] {

@@ -3,7 +3,7 @@
 mod config;
 mod pages;
 mod ready;
-mod secure;
+mod secure/*=>tls*/;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -32,13 +32,13 @@ use secure::Secure;
 
 /// The replicas that run on this node.
 pub(crate) trait LocalReplicas: Send + Sync + 'static {
-    /// What this node's replica of a shard knows of its leader.
+    /// Returns the shard's leader as this node's replica knows it.
     fn leader(&self, shard: ShardId) -> Leader;
 
-    /// Why this node can have no new link, or may be in the wrong cluster, if it is known.
-    fn cut_off(&self) -> Option<String>;
+    /// Returns the reason, if one is known, why this node cannot open new links or may be in the wrong cluster.
+    fn cut_off/*=>isolation_reason*/(&self) -> Option<String>;
 
-    /// Nodes that this one has had no link with for a while, and why.
+    /// Returns the nodes that this node has had no link with for a while, each with the reason.
     fn missing_links(&self) -> Vec<(NodeId, String)>;
 }
 
@@ -56,7 +56,7 @@ impl LocalReplicas for ReplicaManager {
     }
 }
 
-/// The listener. Cheap to clone.
+/// The HTTP server on the admin port. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AdminListener {
     host: Arc<dyn Host>,
@@ -66,8 +66,8 @@ pub(crate) struct AdminListener {
     view: watch::Receiver<Arc<ClusterView>>,
     replicas: Arc<dyn LocalReplicas>,
     draining: CancellationToken,
-    /// Cancelled once the administrator's token works.
-    admin_told: Option<CancellationToken>,
+    /// Cancelled once the registry has the token from `access.admin_token_file`.
+    admin_told/*=>admin_token_registered*/: Option<CancellationToken>,
     console: Option<Console>,
     config: AdminConfig,
     accept_metrics: AcceptMetrics,
@@ -75,8 +75,9 @@ pub(crate) struct AdminListener {
 }
 
 impl AdminListener {
-    /// A listener over a node's handles; registers the process's metrics. Once `draining` is cancelled, the node is
-    /// not ready. Requests below /console go to `console`.
+    /// Creates the listener, and registers the process, cluster and admin port metrics.
+    ///
+    /// `/readyz` fails once `draining` is cancelled. Requests below `/console` go to `console`.
     pub(crate) fn new(
         host: Arc<dyn Host>,
         metrics: MetricsRegistry,
@@ -96,7 +97,7 @@ impl AdminListener {
             accept_metrics.register(registry, "admin");
             secure.register(registry);
         });
-        let admin_told = None;
+        let admin_token_registered = None;
         AdminListener {
             host,
             metrics,
@@ -105,7 +106,7 @@ impl AdminListener {
             view,
             replicas,
             draining,
-            admin_told,
+            admin_told: admin_token_registered,
             console,
             config,
             accept_metrics,
@@ -113,12 +114,13 @@ impl AdminListener {
         }
     }
 
-    /// The node is not ready before this is cancelled: whoever waits for that goes on with the administrator's token.
-    pub(crate) fn ready_after(self, admin_told: Option<CancellationToken>) -> AdminListener {
-        AdminListener { admin_told, ..self }
+    /// Makes `/readyz` fail until `admin_token_registered` is cancelled, so that a client that waits for readiness can
+    /// use the admin token immediately.
+    pub(crate) fn ready_after(self, admin_token_registered: Option<CancellationToken>) -> AdminListener {
+        AdminListener { admin_told: admin_token_registered, ..self }
     }
 
-    /// Serves until `stop`. Returns at once; connections are tasks of their own.
+    /// Spawns the accept loop, which runs until `stop` is cancelled. Each connection gets its own task.
     pub(crate) fn serve(&self, listener: Box<dyn Listener>, tasks: &Tasks, stop: CancellationToken) {
         let AdminConfig { connections_max, handshakes_max, .. } = self.config;
         let limits = ConnectionLimits { connections_max, handshakes_max };
@@ -131,12 +133,12 @@ impl AdminListener {
         tasks.spawn("admin accept", serving);
     }
 
-    async fn converse(self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
+    async fn converse/*=>serve_connection*/(self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
         let remote = connection.remote;
         let config = self.config.clone();
         let opened = tokio::select! {
             biased;
-            opened = place.handshake(config.headers_timeout, self.secure.open(connection)) => opened,
+            opened = permit.handshake(config.headers_timeout, self.secure.open(connection)) => opened,
             () = stop.cancelled() => return,
         };
         let (io, is_encrypted) = match opened {
@@ -147,12 +149,12 @@ impl AdminListener {
             None => return self.secure.late(),
         };
         let headers_bytes_max = usize::try_from(config.headers_bytes_max.as_u64()).unwrap_or(usize::MAX);
-        // Pages that keep themselves up to date would else hold the connection for ever.
+        // Cancelled when the connection starts to close. Live console pages would otherwise keep it open indefinitely.
         let closing = stop.child_token();
-        let of_pages = closing.clone();
+        let request_closing = closing.clone();
         let service = service_fn(move |request| {
             let admin = self.clone();
-            let closing = of_pages.clone();
+            let closing = request_closing.clone();
             async move { Ok::<_, Infallible>(admin.answer(request, (remote, is_encrypted), closing).await) }
         });
         let serving = http1::Builder::new()
@@ -179,7 +181,7 @@ impl AdminListener {
         }
     }
 
-    async fn answer(
+    async fn answer/*=>respond*/(
         &self,
         request: Request<Incoming>,
         (remote, is_encrypted): (SocketAddr, bool),
@@ -224,7 +226,7 @@ impl AdminListener {
             false => ready::check(&view, &*self.replicas),
         };
         match ready {
-            Ok(_) if self.admin_told.as_ref().is_some_and(|told| !told.is_cancelled()) => {
+            Ok(_) if self.admin_told.as_ref().is_some_and(|registered| !registered.is_cancelled()) => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "the registry does not have access.admin_token_file yet\n")
             }
             Ok(links) => text(StatusCode::OK, format!("ready\n{links}")),

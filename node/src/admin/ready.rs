@@ -7,14 +7,16 @@ use weft_proto::internal::v1::ShardRecord;
 
 use super::LocalReplicas;
 
-/// Ready: the registry is known here, this node is in it, and each replica that the shard table places here runs
-/// and knows a leader (or is being filled by one). A node whose certificate has expired is not, nor one that has lost its
-/// links with most of the nodes that others reach. Returns a line for each link that it has lost.
+/// Checks whether the node is ready. On success, returns one line for each lost link.
+///
+/// The node is ready if it has the registry, is registered in it, and every replica that the shard table places on it
+/// is running and knows a leader (or is being rebuilt by one). It is not ready if its certificate has expired, or if it
+/// has lost its links with most of the nodes that other nodes can reach.
 ///
 /// # Errors
-/// One line that says what is missing.
+/// Returns a one-line reason why the node is not ready.
 pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, String> {
-    // First: it is why the rest is missing, now or after the next lost link.
+    // Checked first, because it is the root cause of the failures below, at the latest after the next lost link.
     if let Some(reason) = replicas.cut_off() {
         return Err(reason);
     }
@@ -42,9 +44,11 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<
     links(view, replicas)
 }
 
-/// One lost link is no reason to send clients elsewhere: the node at its other end has lost it, too.
+/// Fails if this node has lost its links with more than half of the live nodes. A single lost link is not a reason to
+/// send clients elsewhere, because the node at its other end has lost it too.
 fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, String> {
-    // Links with edge nodes are there on demand: that there are many says nothing of the others.
+    // Edge nodes do not count: links with them are opened on demand, and many of them would mask lost links with the
+    // other nodes.
     let counts = |node: NodeId| node != view.me && view.present(node) && !view.registry.is_apart(node);
     let others = view.members.keys().filter(|node| counts(**node)).count();
     let missing = replicas.missing_links().into_iter().filter(|(node, _)| counts(*node));
@@ -57,8 +61,9 @@ fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, Str
     Ok(missing.iter().map(|missing| format!("without a link with {missing}\n")).collect())
 }
 
-/// Whether this node is a voter of the shard. One that is only to become it is being filled, and holds up nobody.
-fn is_here(view: &ClusterView, row: &ShardRecord) -> bool {
+/// Whether this node is a voter of the shard and remains one. A replica that is still catching up to become a voter
+/// does not affect readiness.
+fn is_here/*=>is_local_voter*/(view: &ClusterView, row: &ShardRecord) -> bool {
     let stays = row.target.is_empty() || row.target.iter().any(|replica| replica.node == view.me.0);
     stays && row.replicas.iter().any(|replica| replica.node == view.me.0)
 }

@@ -18,42 +18,44 @@ use weft_tls::{Ahead, CertificateMetrics, ServerTls, begins_tls};
 
 use super::{AdminListener, text};
 
-/// What is answered without TLS, too: probes have no authority to believe, and what they are told is no secret.
-const PROBED: [&str; 2] = ["/livez", "/readyz"];
+/// Paths that a TLS port also serves in plaintext. Health probes have no CA to trust, and the responses are not secret.
+const PROBED/*=>PROBE_PATHS*/: [&str; 2] = ["/livez", "/readyz"];
 
-/// Why a client is not served.
+/// The reason why an admin client was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-enum Refusal {
-    /// Its TLS handshake failed, or the port has no TLS.
+enum Refusal/*=>RejectReason*/ {
+    /// The TLS handshake failed, or the port has no TLS.
     Tls,
     /// The client sent plaintext to a TLS port.
     Plain,
-    /// `admin.headers_timeout` or `admin.handshakes_max`, before the first request.
+    /// The connection hit `admin.headers_timeout` or was displaced under `admin.handshakes_max` before its first
+    /// request.
     Handshake,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Refused {
+struct Refused/*=>RejectLabels*/ {
     reason: Refusal,
 }
 
-/// TLS of the port, if it has any. Cheap to clone.
+/// The admin port's optional TLS, and its rejection metrics. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Secure {
+pub(super) struct Secure/*=>AdminTls*/ {
     tls: Option<(Arc<ServerTls>, Tasks)>,
     certificate: CertificateMetrics,
     refused: Family<Refused, Counter>,
-    /// That a client has tried TLS where there is none is in the log.
-    told: Arc<AtomicBool>,
+    /// Whether a TLS attempt on a plaintext port has been logged. The warning is logged once.
+    told/*=>tls_attempt_logged*/: Arc<AtomicBool>,
 }
 
 impl AdminListener {
-    /// The listener with TLS, whose certificate is kept up to date. `tasks`: where clients' work is done.
-    pub(crate) fn behind(mut self, tls: Option<Arc<ServerTls>>, look: Arc<Notify>, tasks: Tasks) -> AdminListener {
+    /// Enables TLS if `tls` is set, and spawns the task that reloads its certificate. `tasks` must run on the client
+    /// workers, because the handshakes are spawned there too.
+    pub(crate) fn behind/*=>with_tls*/(mut self, tls: Option<Arc<ServerTls>>, reload: Arc<Notify>, tasks: Tasks) -> AdminListener {
         if let Some(tls) = tls {
             let metrics = self.secure.certificate.clone();
             self.metrics.register(|registry| metrics.register(registry, "admin"));
-            tasks.spawn("admin certificate", tls.clone().watch(look, metrics));
+            tasks.spawn("admin certificate", tls.clone().watch(reload, metrics));
             self.secure.tls = Some((tls, tasks));
         }
         self
@@ -69,10 +71,10 @@ impl Secure {
         );
     }
 
-    /// Makes the TLS handshake if a client begins with one. Returns its bytes, and whether they are encrypted.
+    /// Performs the TLS handshake if the client starts one. Returns the stream, and whether it is encrypted.
     ///
     /// # Errors
-    /// The client has gone, or its handshake failed.
+    /// Fails if the client disconnects or the handshake fails.
     pub(super) async fn open(&self, connection: Connection) -> io::Result<(Box<dyn Io>, bool)> {
         let Connection { mut io, remote } = connection;
         let first = io.read_u8().await?;
@@ -80,18 +82,18 @@ impl Secure {
         match (begins_tls(first), &self.tls) {
             (true, Some((tls, tasks))) => {
                 let tls = tls.clone();
-                let (mut done, made) = oneshot::channel();
-                // It is the work of a client: others wait for what runs here.
+                let (mut done, handshake) = oneshot::channel();
+                // The handshake runs on a client worker, so that it does not delay the other tasks on this thread.
                 tasks.spawn("admin handshake", async move {
                     tokio::select! {
                         biased;
-                        made = tls.accept(read, io) => drop(done.send(made)),
-                        // Nobody waits for it any more.
+                        handshake = tls.accept(read, io) => drop(done.send(handshake)),
+                        // The caller has stopped waiting for the handshake.
                         () = done.closed() => {}
                     }
                 });
-                let made = made.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
-                made.map(|(io, _)| (io, true)).inspect_err(|_| self.count(Refusal::Tls))
+                let handshake = handshake.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
+                handshake.map(|(io, _)| (io, true)).inspect_err(|_| self.count(Refusal::Tls))
             }
             (true, None) => {
                 self.count(Refusal::Tls);
@@ -99,15 +101,15 @@ impl Secure {
                     tracing::warn!(%remote, "a client started a TLS handshake, but TLS is disabled on the admin port (admin.tls); \
                      this is logged once");
                 }
-                // It gets the answer of HTTP to what is none, by which every client knows.
+                // Let the HTTP server reject the TLS bytes. TLS clients recognize a plaintext HTTP error.
                 Ok((Box::new(Ahead::new(read, io)), false))
             }
             (false, _) => Ok((Box::new(Ahead::new(read, io)), false)),
         }
     }
 
-    /// What a client is told that has to come by TLS.
-    pub(super) fn refusal<B>(&self, request: &Request<B>) -> Option<Response<Full<Bytes>>> {
+    /// Returns the error response for a plaintext request, if the port requires TLS for its path.
+    pub(super) fn refusal/*=>reject_plaintext*/<B>(&self, request: &Request<B>) -> Option<Response<Full<Bytes>>> {
         let refuses = self.tls.as_ref().is_some_and(|(tls, _)| !tls.takes_plain());
         if !refuses || PROBED.contains(&request.uri().path()) {
             return None;
@@ -116,8 +118,8 @@ impl Secure {
         Some(text(StatusCode::BAD_REQUEST, "this port requires TLS (admin.tls): use https://\n"))
     }
 
-    /// A client is not waited for any more.
-    pub(super) fn late(&self) {
+    /// Counts a connection that timed out or was displaced before it completed the handshake.
+    pub(super) fn late/*=>count_handshake_timeout*/(&self) {
         self.count(Refusal::Handshake);
     }
 

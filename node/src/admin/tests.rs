@@ -1,4 +1,4 @@
-//! The pages, over streams in memory.
+//! Tests of the admin listener over in-memory streams.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,8 +20,8 @@ use weft_tls::{HTTP1, ServerTls};
 use super::*;
 
 #[derive(Default)]
-struct Fake {
-    /// By shard; one that is not there has no replica here.
+struct Fake/*=>FakeReplicas*/ {
+    /// The leader of each shard. A shard that is absent has no replica on this node.
     leaders: BTreeMap<u32, Option<NodeId>>,
     cut_off: Mutex<Option<String>>,
     missing: Mutex<Vec<(NodeId, String)>>,
@@ -45,7 +45,7 @@ impl LocalReplicas for Fake {
     }
 }
 
-/// Hands out the other ends of the streams that a test makes.
+/// A listener that accepts the server ends of the streams that a test creates.
 struct Streams(mpsc::Receiver<DuplexStream>);
 
 impl Listener for Streams {
@@ -76,7 +76,7 @@ impl TestListener {
         TestListener::behind(None, state, leaders)
     }
 
-    fn behind(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
+    fn behind/*=>with_tls*/(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let tasks = Tasks::new(host.clone());
         let (view, receiver) = watch::channel(Arc::new(view(state)));
@@ -105,20 +105,20 @@ impl TestListener {
         near
     }
 
-    /// Sends raw bytes and returns all that comes until the listener closes.
+    /// Sends raw bytes, and returns everything received until the listener closes the connection.
     async fn send(&self, request: &str) -> String {
         let mut stream = self.connect().await;
         stream.write_all(request.as_bytes()).await.expect("the listener reads");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("an answer");
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("a response");
+        response
     }
 
-    /// Status and body of a page.
+    /// Returns the status and body of a page.
     async fn get(&self, path: &str) -> (u16, String) {
-        let answer = self.send(&format!("GET {path} HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n")).await;
-        let status = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-        (status, answer.split_once("\r\n\r\n").expect("a body").1.to_string())
+        let response = self.send(&format!("GET {path} HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n")).await;
+        let status = response.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
+        (status, response.split_once("\r\n\r\n").expect("a body").1.to_string())
     }
 }
 
@@ -149,7 +149,7 @@ fn view(state: RegistryState) -> ClusterView {
 }
 
 /// Two nodes and two shards; node 1 is in both.
-fn founded() -> RegistryState {
+fn founded/*=>bootstrapped*/() -> RegistryState {
     let node = |id, name: &str| NodeRecord { id, name: name.into(), registry_replica_id: id, ..Default::default() };
     let replica = |node| ReplicaRecord { replica_id: node, node };
     let shard = |shard| ShardRecord { shard, replicas: vec![replica(1), replica(2)], target: vec![], preferred: 2 };
@@ -184,24 +184,24 @@ async fn pages_are_served() {
 }
 
 #[tokio::test]
-async fn without_tls_a_port_that_has_it_answers_probes_alone() {
+async fn tls_port_serves_only_probes_in_plaintext() {
     let port = Port::new(TestHost::new(MemoryDisk::default(), 2));
     let listener = TestListener::behind(Some(port.tls(&[HTTP1])), founded(), &[(0, Some(2)), (1, Some(1))]);
     assert_eq!(listener.get("/livez").await.0, 200);
     assert_eq!(listener.get("/readyz").await.0, 200);
-    let (status, told) = listener.get("/metrics").await;
-    assert!(status == 400 && told.contains("use https://"), "{status} {told}");
+    let (status, body) = listener.get("/metrics").await;
+    assert!(status == 400 && body.contains("use https://"), "{status} {body}");
     let mut io = port.connect(listener.connect().await, &[HTTP1]).await.expect("a handshake");
     io.write_all(b"GET /metrics HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n").await.expect("it is read");
     let mut page = String::new();
-    io.read_to_string(&mut page).await.expect("closed in order");
+    io.read_to_string(&mut page).await.expect("a graceful close");
     assert!(page.starts_with("HTTP/1.1 200"), "{page}");
     let is_counted = page.contains("weft_admin_refused_total{reason=\"Plain\"} 1\n");
     assert!(is_counted && page.contains("\nweft_admin_certificate_days_left 3"), "{page}");
 }
 
 #[tokio::test]
-async fn readiness_says_what_is_missing() {
+async fn readiness_reports_why_node_is_not_ready() {
     let listener = TestListener::open(RegistryState::default(), &[(0, Some(2)), (1, None)]);
     let becomes = async |state, status, part: &str| {
         listener.view.send_replace(Arc::new(view(state)));
@@ -227,7 +227,7 @@ async fn readiness_says_what_is_missing() {
 }
 
 #[tokio::test]
-async fn readiness_counts_lost_links_and_says_why() {
+async fn readiness_reports_lost_links_with_reasons() {
     let listener = TestListener::open(founded(), &[(0, Some(1)), (1, Some(1))]);
     let lost = |node, why: &str| (NodeId(node), why.to_owned());
     let mut of_three = view(founded());
@@ -239,7 +239,7 @@ async fn readiness_counts_lost_links_and_says_why() {
     *listener.replicas.missing.lock() = vec![lost(2, "certificate expired"), lost(3, "no answer")];
     let all = "this node has no link with 2 of 2 other nodes that are alive: n2: certificate expired; n3: no answer\n";
     assert_eq!(listener.get("/readyz").await, (503, all.into()));
-    // Edge nodes do not make up for them.
+    // Links with edge nodes do not compensate for the lost links.
     let edge = |id| NodeRecord { id, name: format!("n{id}"), edge: true, follows: 2, ..Default::default() };
     let with_edges = RegistryState { nodes: [founded().nodes, (4..9).map(edge).collect()].concat(), ..founded() };
     of_three.registry = view(with_edges).registry;
@@ -248,12 +248,12 @@ async fn readiness_counts_lost_links_and_says_why() {
     }
     listener.view.send_replace(Arc::new(of_three.clone()));
     assert_eq!(listener.get("/readyz").await, (503, all.into()));
-    // Held for down by this node alone: others reach it.
+    // Only this node has declared n2 down. Other nodes still reach it.
     of_three.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Down;
     of_three.cut_off.insert(NodeId(2));
     listener.view.send_replace(Arc::new(of_three.clone()));
     assert_eq!(listener.get("/readyz").await, (503, all.into()));
-    // Down for all: its own absence is no fault of this node.
+    // Every node has declared n2 down, so the lost link does not count against this node.
     of_three.cut_off.clear();
     listener.view.send_replace(Arc::new(of_three));
     *listener.replicas.missing.lock() = vec![lost(2, "no answer")];
@@ -271,7 +271,7 @@ async fn slow_and_hostile_clients_are_cut_off() {
         stream.write_all(b"GET /livez HT").await.expect("the listener reads");
         silent.push(stream);
     }
-    // The listener is full, but the silent ones run out of time.
+    // The listener is at its connection limit, but the silent clients time out.
     assert_eq!(listener.get("/livez").await.0, 200);
     for mut stream in silent {
         let mut answer = Vec::new();

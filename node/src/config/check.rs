@@ -7,20 +7,20 @@ use weft_cluster::registry::names;
 
 use super::Config;
 
-/// The most shards of a cluster.
+/// Maximum number of shards in a cluster.
 const SHARDS_MAX: u32 = 4_096;
-/// The longest node name or zone.
+/// Maximum length of a node name or zone.
 const NAME_LENGTH_MAX: usize = 64;
-/// The most threads of a kind.
+/// Maximum of `node.lanes` and of `node.workers`.
 const THREADS_MAX: u16 = 1_024;
-/// The most seeds.
+/// Maximum number of entries in `node.seeds`.
 const SEEDS_MAX: usize = 256;
 
 /// An error in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     /// The file, variable or flag; empty if the error is not tied to one source.
-    pub place: String,
+    pub place/*=>origin*/: String,
     /// The key, as `link.mtu`; empty if the file cannot be read at all.
     pub key: String,
     /// The problem and its remedy.
@@ -39,10 +39,7 @@ impl std::fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Config {
-    /// Checks ranges and what several keys must agree on.
-    ///
-    /// # Errors
-    /// Returns the first error, with its key.
+    /// Checks the range of each key, and the constraints between keys.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_node()?;
         self.check_ports()?;
@@ -146,11 +143,11 @@ impl Config {
     }
 
     fn check_services(&self) -> Result<(), ConfigError> {
-        let mut places = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for (number, service) in self.services.iter().enumerate() {
             let key = format!("services[{number}]");
             let put = service.registration().or_else(|reason| invalid(&key, reason))?;
-            if !places.insert((put.namespace, put.service, service.address.clone())) {
+            if !seen.insert((put.namespace, put.service, service.address.clone())) {
                 return invalid(&key, format!("{} at {} is listed twice", service.name, service.address));
             }
         }
@@ -199,9 +196,9 @@ fn section_error(reason: String) -> ConfigError {
 }
 
 /// Two listeners collide if they have the same port, and the same IP address or a wildcard address.
-fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
-    let same_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
-    one.port() != 0 && one.port() == other.port() && same_ip
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let same_ip = a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified();
+    a.port() != 0 && a.port() == b.port() && same_ip
 }
 
 fn check_address(key: &str, address: &str) -> Result<(), ConfigError> {

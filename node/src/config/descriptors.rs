@@ -3,12 +3,12 @@
 use super::{Config, ConfigError};
 use weft_listener::REFUSALS_MAX;
 
-/// With fewer descriptors no node starts.
+/// A node refuses to start with a lower open file limit.
 const LIMIT_MIN: u64 = 256;
 
 /// The number of file descriptors allotted to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shares {
+pub struct Shares/*=>DescriptorShares*/ {
     /// The total: `ulimit -n`.
     pub limit: u64,
     /// Client connections.
@@ -55,7 +55,7 @@ impl Shares {
     }
 
     /// Describes the client and instance limits that were reduced; `None` if none was.
-    pub fn cut(&self, config: &Config) -> Option<String> {
+    pub fn cut/*=>describe_reductions*/(&self, config: &Config) -> Option<String> {
         let limit = self.limit;
         let parts = [
             ("api.connections_max", config.api.connections_max, "client", self.api),
@@ -72,7 +72,7 @@ impl Shares {
     }
 
     /// Applies the shares to the connection and open-file limits in `config`.
-    pub fn bound(&self, config: &mut Config) {
+    pub fn bound/*=>apply_to*/(&self, config: &mut Config) {
         config.api.connections_max = self.api;
         config.calls.connections_total_max = self.calls;
         config.thrift.connections_max = self.thrift;
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_low_limit_leaves_the_node_its_own() {
+    fn low_limit_reduces_client_shares_first() {
         let mut config = Config::default();
         let shares = Shares::of(&config, 1024).expect("enough");
         assert_eq!((shares.api, shares.calls, shares.admin, shares.files), (384, 128, 64, 128));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn every_limit_is_shared_out_whole_or_refused() {
+    fn shares_fit_within_limit_and_too_low_limit_is_rejected() {
         let mut config = Config::default();
         config.node.descriptors_reserved = u32::MAX;
         config.storage.files_open_max = u32::MAX;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sections::list_or_commas;
 
-/// The most namespaces that can be named: each is watched by itself.
+/// Maximum number of entries in `kubernetes.namespaces`. Each namespace needs its own watches.
 const NAMESPACES_MAX: usize = 100;
 
 /// Settings of Kubernetes service discovery.

@@ -16,7 +16,8 @@ use super::suggest;
 pub struct Sources {
     /// The file's path and contents.
     pub file: Option<(PathBuf, String)>,
-    /// Environment variables. Those that do not start with `WEFT_` are skipped, except that `HOME` replaces `~` in paths.
+    /// The environment variables. Names that do not start with `WEFT_` are skipped, except that `HOME` replaces `~` in
+    /// paths.
     pub variables: Vec<(String, String)>,
     /// For each flag: its name (`--listen`), the key that it sets (`node.listen`) and its value.
     pub flags: Vec<(String, String, String)>,
@@ -37,8 +38,8 @@ pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
 /// Like [`load`], but continues after an error.
 ///
 /// # Errors
-/// Returns all errors, except those that are caused by another one.
-pub fn load_or_faults(sources: &Sources) -> Result<Config, Vec<ConfigError>> {
+/// Returns all errors, except errors that are caused by another one.
+pub fn load_or_faults/*=>load_collecting_errors*/(sources: &Sources) -> Result<Config, Vec<ConfigError>> {
     let (mut layers, mut errors) = layers(sources);
     let mut reset_keys = BTreeSet::new();
     loop {

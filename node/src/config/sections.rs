@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use weft_cluster::registry::limits::FEATURE_LEVEL;
 use weft_host::threads::Threads;
 
-/// The zone of nodes that name none.
+/// The zone of a node that does not set `node.zone`.
 const ZONE_DEFAULT: &str = "default";
 
 /// `[node]`: the node's identity and listen addresses.
@@ -116,13 +116,13 @@ impl NodeConfig {
     }
 }
 
-/// A pod whose machine has no zone label is told an empty one.
+/// Maps an empty zone to the default. Kubernetes passes an empty value to a pod whose machine has no zone label.
 fn zone_or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let zone = String::deserialize(deserializer)?;
     Ok(if zone.is_empty() { ZONE_DEFAULT.into() } else { zone })
 }
 
-/// A list of strings, or one string with commas, as variables have it.
+/// Accepts a list of strings, or one comma-separated string, which is the usual form in environment variables.
 pub(super) fn list_or_commas<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     struct List;
     impl<'de> serde::de::Visitor<'de> for List {

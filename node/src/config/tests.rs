@@ -1,4 +1,4 @@
-//! The configuration against its documentation.
+//! Tests of configuration loading, and of its agreement with `deploy/weft.toml`.
 
 #![allow(clippy::disallowed_methods, reason = "a test reads deploy/weft.toml")]
 
@@ -15,7 +15,7 @@ fn refusal(sources: &Sources) -> String {
 }
 
 #[test]
-fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
+fn file_errors_name_file_key_and_remedy() {
     let cases = [
         ("[link]\nmut = 1452", vec!["weft.toml: link.mut:", "did you mean `link.mtu`?"]),
         ("[lnk]\nmtu = 1452", vec!["weft.toml: lnk:", "did you mean `link`?"]),
@@ -56,12 +56,12 @@ fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
             assert!(refusal.contains(part), "`{part}` is missing from: {refusal}");
         }
         assert!(!refusal.contains('\n'), "one line: {refusal}");
-        assert!(!refusal.contains("5ec2e7"), "logs have it: {refusal}");
+        assert!(!refusal.contains("5ec2e7"), "the error would leak a secret into the log: {refusal}");
     }
 }
 
 #[test]
-fn flags_win_over_variables_and_these_over_the_file() {
+fn flags_override_variables_which_override_file() {
     let mut sources = file("[node]\nname = \"a\"\nzone = \"z1\"\n[link]\nmtu = 1300");
     sources.variables = vec![
         ("HOME".into(), "/root".into()),
@@ -81,13 +81,13 @@ fn flags_win_over_variables_and_these_over_the_file() {
     assert_eq!(config.node.seeds, ["10.0.0.1:7401", "10.0.0.2:7401"]);
     assert_eq!(config.node.listen.to_string(), "127.0.0.1:7500");
     assert_eq!(config.node.stop_timeout, std::time::Duration::from_secs(3));
-    // As Kubernetes tells a pod whose machine has no such label.
+    // Kubernetes passes an empty zone to a pod whose machine has no zone label.
     sources.variables = vec![("WEFT_NODE__ZONE".into(), String::new())];
     assert_eq!(load(&sources).unwrap().node.zone, "default");
 }
 
 #[test]
-fn wrong_variables_and_flags_are_named() {
+fn errors_name_invalid_variable_or_flag() {
     let variable = |name: &str, text: &str| {
         refusal(&Sources { variables: vec![(name.into(), text.into())], ..Sources::default() })
     };
@@ -208,15 +208,15 @@ fn the_removed_connection_window_is_ignored_with_a_warning() {
 }
 
 #[test]
-fn all_that_is_wrong_is_told_at_once() {
+fn reports_all_errors_at_once() {
     let mut sources = file(
         "[node]\nlisten = \"nowhere\"\npeer_listen = \"127.0.0.1:7400\"\nweight = 0\n[link]\nmut = 1\nmtu = 9000\n[raft]\n\
          shards = 48\n[[services]]\nname = \"s\"",
     );
     sources.variables = vec![("WEFT_LINK_MTU".into(), "1400".into())];
     sources.flags = vec![("--set".into(), "foo.bar".into(), "1".into()), ("--set".into(), "link".into(), "1".into())];
-    let faults = load_or_faults(&sources).expect_err("all wrong");
-    let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
+    let errors = load_or_faults(&sources).expect_err("all wrong");
+    let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     for part in [
         "WEFT_LINK_MTU: link.mtu: write WEFT_LINK__MTU",
         "--set: foo.bar: unknown key; `weft config show` lists all keys",
@@ -228,15 +228,15 @@ fn all_that_is_wrong_is_told_at_once() {
         "raft.shards: is 48",
         "services[0]:",
     ] {
-        assert!(faults.iter().any(|fault| fault.contains(part)), "`{part}` is missing from: {faults:#?}");
+        assert!(errors.iter().any(|error| error.contains(part)), "`{part}` is missing from: {errors:#?}");
     }
-    assert_eq!(faults.len(), 9, "{faults:#?}");
+    assert_eq!(errors.len(), 9, "{errors:#?}");
     assert!(refusal(&file("[api]\nmax_connections = 1")).contains("did you mean `api.connections_max`?"));
     load_or_faults(&file("[node]\nname = \"a\"")).expect("nothing is wrong");
 }
 
 #[test]
-fn the_file_in_deploy_holds_every_key_with_its_default_and_a_sentence() {
+fn deploy_file_documents_every_key_with_its_default() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/weft.toml");
     let text = std::fs::read_to_string(path).unwrap();
     let leaves = |value: &toml::Value| {

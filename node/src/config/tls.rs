@@ -8,8 +8,8 @@ use weft_tls::{ClientCertificate, HTTP1, HTTP2, PkiError, ServerTls, ServerTlsCo
 
 use super::{AccessMode, Config};
 
-/// What each port shows its clients; `None`: it has no TLS.
-pub(crate) struct PortsTls {
+/// The TLS state of each listener. `None` means that the listener has no TLS.
+pub(crate) struct PortsTls/*=>ListenersTls*/ {
     pub(crate) api: Option<Arc<ServerTls>>,
     pub(crate) admin: Option<Arc<ServerTls>>,
     pub(crate) thrift: Option<Arc<ServerTls>>,
@@ -17,10 +17,10 @@ pub(crate) struct PortsTls {
 }
 
 impl PortsTls {
-    /// Reads all files.
+    /// Reads the certificates and keys of all listeners.
     ///
     /// # Errors
-    /// Names the first file that cannot be used, and why.
+    /// Names the first file that cannot be used, and the reason.
     pub(crate) fn open(host: &Arc<dyn Host>, config: &Config) -> Result<PortsTls, PkiError> {
         Ok(PortsTls {
             api: ServerTls::open_if_on(host.clone(), &config.api.tls, &[HTTP2, HTTP1])?,
@@ -32,7 +32,7 @@ impl PortsTls {
 }
 
 impl Config {
-    /// The tables that turn TLS on, by their names.
+    /// Returns the TLS tables that are enabled, each with its name.
     fn tls_tables(&self) -> impl Iterator<Item = (&'static str, &ServerTlsConfig)> {
         let tables = [
             ("api.tls", &self.api.tls),
@@ -53,7 +53,7 @@ impl Config {
     }
 
     /// Returns the errors in the certificate files of the ports and of `[calls]`, and in the CA files of configured instances.
-    pub fn tls_faults(&self, host: &dyn Host) -> Vec<String> {
+    pub fn tls_faults/*=>tls_errors*/(&self, host: &dyn Host) -> Vec<String> {
         let disk = host.disk();
         let faults = |(table, files)| {
             let faults = weft_tls::server_faults(&*disk, files);
@@ -73,16 +73,16 @@ impl Config {
     pub fn tls_expired(&self, host: &dyn Host) -> Vec<String> {
         let disk = host.disk();
         let now = host.wall();
-        let is_over = |files: &ServerTlsConfig| {
+        let is_expired = |files: &ServerTlsConfig| {
             weft_tls::load_server(&*disk, files).is_ok_and(|loaded| loaded.certificate().until < now)
         };
-        let expired = self.tls_tables().filter(|(_, files)| is_over(files));
+        let expired = self.tls_tables().filter(|(_, files)| is_expired(files));
         expired.map(|(table, files)| format!("{table}: certificate {} has expired", files.cert.display())).collect()
     }
 
     /// Returns an error message for each client port that other machines can reach without TLS or access control. Returns none if
     /// `api.insecure` is set.
-    pub fn open_doors(&self) -> Vec<String> {
+    pub fn open_doors/*=>unprotected_port_errors*/(&self) -> Vec<String> {
         let is_guarded = self.access.mode == AccessMode::Enforce;
         let ports =
             [("node.listen", self.node.listen, "api.tls", &self.api.tls)].into_iter().chain(self.optional_ports());
@@ -102,7 +102,7 @@ impl Config {
     }
 
     /// Returns warnings for ports that other machines can reach without TLS.
-    pub fn bare_ports(&self) -> Vec<String> {
+    pub fn bare_ports/*=>plaintext_port_warnings*/(&self) -> Vec<String> {
         let ports = [
             ("node.listen", self.node.listen, "api.tls", &self.api.tls),
             ("node.admin_listen", self.node.admin_listen, "admin.tls", &self.admin.tls),
@@ -128,11 +128,11 @@ mod tests {
     use crate::config::{NodeConfig, ServiceConfig};
 
     #[test]
-    fn ports_that_others_reach_without_tls_are_named() {
+    fn warns_about_reachable_ports_without_tls() {
         let mut config = Config::default();
         config.thrift.listen = "0.0.0.0:7402".into();
         let named = config.bare_ports();
-        assert_eq!(named.len(), 2, "operators connect from this machine only: {named:?}");
+        assert_eq!(named.len(), 2, "the admin port defaults to loopback: {named:?}");
         assert!(named[0].contains("node.listen") && named[0].contains("api.tls.cert"), "{named:?}");
         assert!(named[1].contains("thrift.tls.cert"), "{named:?}");
         config.api.tls.cert = "port.pem".into();
@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn a_door_to_the_world_has_tls_and_access_control_or_is_meant_to_have_none() {
+    fn reachable_port_needs_tls_and_access_control_unless_insecure() {
         let mut config = Config::default();
         config.thrift.listen = "127.0.0.1:7402".into();
-        let said = config.open_doors();
-        assert!(said.len() == 1 && said[0].starts_with("node.listen (0.0.0.0:7400)"), "{said:?}");
-        assert!(said[0].contains("without TLS (api.tls) and access control"), "{said:?}");
+        let errors = config.open_doors();
+        assert!(errors.len() == 1 && errors[0].starts_with("node.listen (0.0.0.0:7400)"), "{errors:?}");
+        assert!(errors[0].contains("without TLS (api.tls) and access control"), "{errors:?}");
         config.api.tls.cert = "port.pem".into();
         assert!(config.open_doors()[0].contains("without access control (access.mode):"));
         config.access.mode = AccessMode::Enforce;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn each_file_that_is_missing_is_named() {
+    fn reports_every_missing_tls_file() {
         let mut config = Config::default();
         let files = |name: &str| ServerTlsConfig {
             cert: format!("{name}.pem").into(),
@@ -187,7 +187,8 @@ mod tests {
             client_ca: format!("{name}-clients.pem").into(),
             ..ServerTlsConfig::default()
         };
-        (config.api.tls, config.admin.tls) = (files("nowhere/api"), files("nowhere/admin"));
+        config.api.tls = files("nowhere/api");
+        config.admin.tls = files("nowhere/admin");
         config.services = vec![
             ServiceConfig::default(),
             ServiceConfig { tls: true, tls_ca: "nowhere/cart.pem".into(), ..ServiceConfig::default() },

@@ -10,7 +10,7 @@ use weft_api::error;
 use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, SubscriptionOpener, event};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names::namespace_or_default;
-use weft_console::{Browse, From, Stored};
+use weft_console::{Browse, BrowseStart, Stored};
 use weft_formats::convert::{Accept, MessageDescriptor, convert};
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
@@ -18,13 +18,14 @@ use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 pub(super) const READ_BYTES_MAX: usize = 8 << 20;
 /// Number of events taken from the observer at a time.
 pub(super) const EVENTS_MAX: usize = 1_000;
-/// How long the owners may take. The events that have arrived by then are shown.
+/// Time limit for the shard leaders to respond. The events that have arrived by then are shown.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the requested events, by partition and offset.
+/// Returns the requested events, sorted by partition and offset.
 ///
 /// # Errors
-/// If no event has arrived: those of an observer, and `NO_OWNER` if an owner does not respond.
+/// Fails only if no event has arrived: with the observer's error, or with `NO_OWNER` if a shard leader does not
+/// respond.
 pub(super) async fn browse(
     opener: SubscriptionOpener,
     caller: Caller,
@@ -57,7 +58,7 @@ pub(super) fn with_json(opener: &SubscriptionOpener, namespace: &str, topic: &st
     events.into_iter().map(readable).collect()
 }
 
-/// The data of an event as JSON, if it is in another format that is no text. `message`: what protobuf data is.
+/// Converts an event's data to JSON if it is in a binary format. `message` is the message type of protobuf data.
 fn as_json(event: &Event, message: Option<&MessageDescriptor>) -> Option<Bytes> {
     let is_odd = |letter: char| letter.is_control() && !letter.is_whitespace();
     if std::str::from_utf8(&event.data).is_ok_and(|text| !text.contains(is_odd)) {
@@ -65,7 +66,7 @@ fn as_json(event: &Event, message: Option<&MessageDescriptor>) -> Option<Bytes> 
     }
     let json = Accept::parse("application/json").expect("a media type");
     let converted = convert(&event.data, &event.datacontenttype, &json, message);
-    // What cannot be converted keeps its type.
+    // `convert` leaves the content type unchanged if it cannot convert the data.
     (converted.content_type != event.datacontenttype).then_some(converted.data)
 }
 
@@ -77,16 +78,16 @@ fn open(browse: Browse<'_>) -> SubscribeOpen {
         ..SubscribeOpen::default()
     };
     match browse.from {
-        From::Last(events) => SubscribeOpen { start: StartAt::Last.into(), offset: events, ..open },
-        From::Time(time_ms) => SubscribeOpen { start: StartAt::Time.into(), time_ms, ..open },
-        From::Offsets(offsets) => {
+        BrowseStart::Last(events) => SubscribeOpen { start: StartAt::Last.into(), offset: events, ..open },
+        BrowseStart::Time(time_ms) => SubscribeOpen { start: StartAt::Time.into(), time_ms, ..open },
+        BrowseStart::Offsets(offsets) => {
             let offsets = offsets.into_iter().collect();
             SubscribeOpen { start: StartAt::Offset.into(), offsets, ..open }
         }
     }
 }
 
-/// Reads `each` events of each partition into `found`, or what there is.
+/// Reads up to `each` events of every partition into `found`.
 async fn read(
     opener: &SubscriptionOpener,
     caller: Caller,

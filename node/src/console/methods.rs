@@ -8,15 +8,15 @@ use weft_cluster::caller::Caller;
 use weft_console::Method;
 use weft_proto::v1::{Error, ErrorCode};
 
-/// The metadata that names the namespace of a call.
+/// The gRPC metadata key that names the namespace of a call.
 const NAMESPACE: &str = "weft-namespace";
 
-/// The methods of a gRPC service, in their order.
+/// Returns the methods of a gRPC service, in declaration order.
 ///
 /// # Errors
-/// As of `reflection::describe`.
+/// Fails if the namespace is invalid, or if the service's descriptors cannot be obtained.
 pub(super) async fn methods(
-    described: DescriptorCache,
+    descriptors: DescriptorCache,
     caller: &Caller,
     grpc: GrpcChannel,
     namespace: &str,
@@ -24,15 +24,15 @@ pub(super) async fn methods(
 ) -> Result<Vec<Method>, Error> {
     let mut metadata = MetadataMap::new();
     if !namespace.is_empty() {
-        let wrong = |_| error(ErrorCode::InvalidArgument, format!("the namespace {namespace:?} is not a valid name"));
-        metadata.insert(NAMESPACE, namespace.parse().map_err(wrong)?);
+        let invalid = |_| error(ErrorCode::InvalidArgument, format!("the namespace {namespace:?} is not a valid name"));
+        metadata.insert(NAMESPACE, namespace.parse().map_err(invalid)?);
     }
-    let service = described.service(caller, grpc, namespace, grpc_service, &metadata).await;
+    let service = descriptors.service(caller, grpc, namespace, grpc_service, &metadata).await;
     let service = service.map_err(DescribeError::error)?;
     Ok(service.methods().map(|method| shown(&method)).collect())
 }
 
-fn shown(method: &MethodDescriptor) -> Method {
+fn shown/*=>to_console_method*/(method: &MethodDescriptor) -> Method {
     Method {
         name: method.name().to_owned(),
         input: method.input().full_name().to_owned(),

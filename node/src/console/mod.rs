@@ -65,11 +65,11 @@ pub(crate) struct ConsoleBackend {
     pub(crate) kafka_groups: KafkaGroupAdmin,
     pub(crate) services: ServiceAdmin,
     pub(crate) schedules: ScheduleAdmin,
-    pub(crate) bindings: HandlerAdmin,
+    pub(crate) bindings/*=>handlers*/: HandlerAdmin,
     /// Counts calls by caller.
     pub(crate) calls: weft_mesh::CallProxy<Http2Pool>,
     /// Cached service descriptors, and the channel for reflection.
-    pub(crate) described: DescriptorCache,
+    pub(crate) described/*=>descriptors*/: DescriptorCache,
     pub(crate) grpc: GrpcChannel,
     /// Calls services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
     pub(crate) json: Router,
@@ -276,10 +276,10 @@ impl Backend for ConsoleBackend {
 
     fn call(&self, mut request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<Reply>> {
         request.extensions_mut().insert(self.caller.clone());
-        let answering = self.json.clone().oneshot(request.map(Body::new));
+        let responding = self.json.clone().oneshot(request.map(Body::new));
         Box::pin(async move {
-            let Ok(answer) = answering.await;
-            answer.map(|body| -> Reply { body.map_err(Into::into).boxed_unsync() })
+            let Ok(response) = responding.await;
+            response.map(|body| -> Reply { body.map_err(Into::into).boxed_unsync() })
         })
     }
 

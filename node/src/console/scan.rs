@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the matching events of a range of offsets.
 ///
 /// # Errors
-/// Those of an observer, and `NO_OWNER` if the owner does not respond.
+/// Returns the observer's error, or `NO_OWNER` if the shard leader does not respond.
 pub(super) async fn scan(opener: SubscriptionOpener, caller: Caller, scan: Scan<'_>) -> Result<Scanned, Error> {
     let scanned = timeout(TIMEOUT, read(&opener, caller, &scan)).await.map_err(|_| no_response(TIMEOUT))??;
     Ok(Scanned { matches: with_json(&opener, scan.namespace, scan.topic, scanned.matches), ..scanned })

@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// All are 0 on nodes that do not lead the registry. Cheap to clone.
+/// Metrics of Kubernetes service discovery. All are 0 on nodes that do not lead the registry. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Metrics {
     pub(super) instances: Gauge,
@@ -13,7 +13,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Makes them visible under `weft_kubernetes_*`.
+    /// Registers the metrics as `weft_kubernetes_*`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_kubernetes_instances",

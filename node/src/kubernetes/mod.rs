@@ -17,14 +17,15 @@ pub(crate) use {metrics::Metrics, services::follow};
 #[cfg_attr(feature = "kubernetes", allow(dead_code, unreachable_pub, reason = "only checked to compile"))]
 mod without;
 #[cfg(feature = "kubernetes")]
-pub use set::Set;
+pub use set::StatefulSetPod;
 #[cfg(not(feature = "kubernetes"))]
-pub use without::Set;
+pub use without::StatefulSetPod;
 
-/// Speaks to the API of the Kubernetes cluster that this process is in, as the pod's service account.
+/// Creates a client for the API of the Kubernetes cluster that this process runs in, authenticated as the pod's service
+/// account.
 ///
 /// # Errors
-/// One sentence: what a pod has and this process lacks.
+/// Fails if the process does not run in a pod, or has no service account.
 #[cfg(feature = "kubernetes")]
 fn client() -> Result<kube::Client, String> {
     let missing =

@@ -5,28 +5,28 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 
-/// How long one answer of Kubernetes' API may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for one request to the Kubernetes API.
+const ANSWER_TIMEOUT/*=>REQUEST_TIMEOUT*/: Duration = Duration::from_secs(5);
 
-/// The status of an answer to a service account that is not, or no more, known.
+/// The HTTP status that the API returns to an unknown or deleted service account.
 const UNAUTHORIZED: u16 = 401;
 
 /// A pod's position in its StatefulSet.
-pub struct Set {
+pub struct StatefulSetPod {
     api: Api<StatefulSet>,
     name: String,
     ordinal: u32,
 }
 
-impl Set {
+impl StatefulSetPod {
     /// Identifies the StatefulSet of `pod`, in this process's namespace.
     ///
     /// # Errors
     /// Fails if the name is not that of a StatefulSet's pod, or if this process does not run in a pod.
-    pub fn of(pod: &str) -> Result<Set, String> {
+    pub fn of(pod: &str) -> Result<StatefulSetPod, String> {
         let (name, ordinal) = split(pod)
             .ok_or_else(|| format!("`{pod}` is not a StatefulSet pod: its name must have a form like weft-0"))?;
-        Ok(Set { api: Api::default_namespaced(super::client()?), name: name.to_owned(), ordinal })
+        Ok(StatefulSetPod { api: Api::default_namespaced(super::client()?), name: name.to_owned(), ordinal })
     }
 
     /// Whether the StatefulSet was scaled down so that this pod will not be recreated.
@@ -36,10 +36,10 @@ impl Set {
     ///
     /// # Errors
     /// Fails if the Kubernetes API does not respond, or denies the request.
-    pub async fn is_beyond(&self) -> Result<bool, String> {
-        let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.api.get_opt(&self.name)).await;
-        let found = asked.map_err(|_| format!("the Kubernetes API did not respond within {ANSWER_TIMEOUT:?}"))?;
-        // With `helm uninstall` the service account may go before the pods.
+    pub async fn is_scaled_away(&self) -> Result<bool, String> {
+        let response = tokio::time::timeout(ANSWER_TIMEOUT, self.api.get_opt(&self.name)).await;
+        let found = response.map_err(|_| format!("the Kubernetes API did not respond within {ANSWER_TIMEOUT:?}"))?;
+        // `helm uninstall` may delete the service account before the pods.
         if matches!(&found, Err(kube::Error::Api(status)) if status.code == UNAUTHORIZED) {
             return Ok(false);
         }
@@ -50,12 +50,12 @@ impl Set {
     }
 
     /// Whether `node` names a pod of the same StatefulSet whose ordinal is at least this pod's.
-    pub fn goes_with(&self, node: &str) -> bool {
+    pub fn is_removed_with(&self, node: &str) -> bool {
         split(node).is_some_and(|(set, ordinal)| set == self.name && ordinal >= self.ordinal)
     }
 }
 
-/// `weft-2` is the pod 2 of the set `weft`.
+/// Splits a pod's name into its StatefulSet and ordinal: `weft-2` is pod 2 of `weft`.
 fn split(pod: &str) -> Option<(&str, u32)> {
     let (set, ordinal) = pod.rsplit_once('-')?;
     Some((set, ordinal.parse().ok()?))

@@ -10,19 +10,16 @@ use weft_proto::internal::v1::{CallHead, CallOpen, CallProtocol, call_open};
 
 use super::unreadable;
 
-/// Who carries calls, by their protocol.
+/// The call proxy of each protocol.
 #[derive(Clone)]
 pub(crate) struct CallProxies {
-    /// gRPC.
     pub grpc: CallProxy<Http2Pool>,
-    /// Thrift.
     pub thrift: CallProxy<ThriftPool>,
-    /// HTTP.
     pub http: CallProxy<Http1Pool>,
 }
 
 impl CallProxies {
-    /// A request of the call lane: a whole call.
+    /// Serves a small call that arrives complete in one request on the call lane.
     pub(super) fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         let head = CallHead::decode(body).map_err(|error| unreadable("call", &error));
         match head.and_then(|head| Ok((protocol(&head)?, head))) {
@@ -33,7 +30,7 @@ impl CallProxies {
         }
     }
 
-    /// A stream of the call lane, whose first frame is `first`: a call, or what follows of one.
+    /// Serves a stream on the call lane. Its first frame, `first`, either opens a call or continues an earlier one.
     pub(super) async fn stream(&self, from: NodeId, first: Bytes, stream: LinkStream) {
         let open = CallOpen::decode(first).map_err(|error| unreadable("call's first frame", &error));
         let opened = open.and_then(|open| match open.open.ok_or("a call's first frame is empty")? {
@@ -44,14 +41,14 @@ impl CallProxies {
             Ok((CallProtocol::Unspecified, Ok(head))) => self.grpc.serve_stream(head, stream).await,
             Ok((CallProtocol::Thrift, Ok(head))) => self.thrift.serve_stream(head, stream).await,
             Ok((CallProtocol::Http, Ok(head))) => self.http.serve_stream(head, stream).await,
-            // Calls of all protocols wait in one place.
+            // The proxies share one table of calls that await a continuation, so any of them can resume the call.
             Ok((_, Err(id))) => self.grpc.go_on(from, id, stream),
             Err(reason) => tracing::warn!(%from, reason, "a peer violated the call protocol"),
         }
     }
 }
 
-/// What a call is carried in. A newer node may know more.
+/// Returns the call's protocol. Fails for a protocol that only a newer node supports.
 fn protocol(head: &CallHead) -> Result<CallProtocol, String> {
     CallProtocol::try_from(head.protocol)
         .map_err(|_| format!("this node does not support calls of protocol {}", head.protocol))

@@ -16,21 +16,21 @@ use weft_proto::v1::{self, ErrorCode};
 
 use super::{PeerDispatcher, unreadable};
 
-/// Lane::Control: one encoded `ControlRequest`, answered by an encoded `ControlResponse`.
+/// Serves one encoded `ControlRequest` from the control lane, and returns the encoded `ControlResponse`.
 ///
 /// # Errors
-/// The frame is none of ours.
+/// Fails if the frame is not a `ControlRequest`.
 pub(super) async fn serve(dispatcher: PeerDispatcher, from: NodeId, body: Bytes) -> Result<Parts, String> {
     let request = ControlRequest::decode(body).map_err(|error| unreadable("control request", &error))?;
     let response = match request.request {
         Some(request) => answer(&dispatcher, from, request).await.unwrap_or_else(Response::Error),
-        // A newer node may ask what this one does not know.
+        // A newer node may send a kind of request that this version does not know.
         None => Response::Error(error(ErrorCode::InvalidArgument, "an empty or unknown control request")),
     };
     Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
 }
 
-async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
+async fn answer/*=>dispatch*/(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
     let PeerDispatcher { replicas, shards, instances, links, handlers, forward, .. } = dispatcher;
     let done = Response::Done(Done {});
     Ok(match request {
@@ -60,14 +60,14 @@ async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> 
             replicas.leaving(from);
             done
         }
-        Request::PartitionStats(asked) => {
+        Request::PartitionStats(query) => {
             let id = |of: &PartitionRef| PartitionId { topic: TopicId(of.topic), index: of.partition };
-            let partitions: Vec<_> = asked.partitions.iter().map(id).collect();
-            let caller = Caller::from_wire(asked.caller);
-            let stats = match asked.sizes {
-                true if asked.progress => shards.progress(&partitions),
+            let partitions: Vec<_> = query.partitions.iter().map(id).collect();
+            let caller = Caller::from_wire(query.caller);
+            let stats = match query.sizes {
+                true if query.progress => shards.progress(&partitions),
                 true => shards.sizes(&partitions),
-                false => shards.stats(&caller, &partitions, asked.since_ms.map(Millis)).await,
+                false => shards.stats(&caller, &partitions, query.since_ms.map(Millis)).await,
             };
             Response::PartitionStats(PartitionStatsAnswer { stats })
         }
@@ -79,16 +79,16 @@ async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> 
             let caller = Caller::from_wire(settle.caller.clone());
             Response::Settle(SettleAnswer { events: shards.settle(&caller, settle).await? })
         }
-        Request::Ticket(ask) => Response::Ticket(shards.ticket(&Caller::from_wire(ask.caller.clone()), ask).await?),
+        Request::Ticket(query) => Response::Ticket(shards.ticket(&Caller::from_wire(query.caller.clone()), query).await?),
         Request::FinishEvent(finish) => {
             let request = finish.request.unwrap_or_default();
             handlers.finish_here(&Caller::from_wire(finish.caller), request).await.map(|()| done)?
         }
-        Request::FeedMembers(asked) => {
-            let members = forward.feed_members(TopicId(asked.topic));
+        Request::FeedMembers(query) => {
+            let members = forward.feed_members(TopicId(query.topic));
             Response::FeedMembers(FeedMembersAnswer { members })
         }
-        Request::Decisions(asked) => Response::Decisions(DecisionsAnswer { decisions: replicas.decisions(&asked) }),
+        Request::Decisions(query) => Response::Decisions(DecisionsAnswer { decisions: replicas.decisions(&query) }),
         Request::DiskSpace(_) => Response::DiskSpace(DiskSpaceAnswer { free_bytes: replicas.free_bytes() }),
         Request::Stalls(notice) => {
             shards.stalls().announced(from, &notice);
@@ -111,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// Nodes of two versions ask each other.
+    /// Nodes of different versions exchange these requests, so their encoding must stay stable.
     #[test]
     fn requests_do_not_change() {
         let caller = Some(Caller { principal: "node:n1".into(), ..Caller::default() });
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_for_disk_space_do_not_change() {
+    fn disk_space_messages_do_not_change() {
         let request = ControlRequest { request: Some(Request::DiskSpace(weft_proto::internal::v1::DiskSpace {})) };
         let response = ControlResponse { response: Some(Response::DiskSpace(DiskSpaceAnswer { free_bytes: 7 })) };
         weft_fuzz::golden("control-disk-space", &[request.encode_to_vec(), response.encode_to_vec()].concat());
@@ -198,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn questions_for_decisions_do_not_change() {
-        let ask = AskDecisions {
+    fn decision_messages_do_not_change() {
+        let query = AskDecisions {
             since_ms: 5,
             group: Some(3),
             namespace: "default".into(),
@@ -219,16 +219,16 @@ mod tests {
             method: "Get".into(),
             trace: "4bf9".into(),
         };
-        let answer =
+        let response =
             ControlResponse { response: Some(Response::Decisions(DecisionsAnswer { decisions: vec![record] })) };
-        let request = ControlRequest { request: Some(Request::Decisions(ask)) };
-        weft_fuzz::golden("control-decisions", &[request.encode_to_vec(), answer.encode_to_vec()].concat());
+        let request = ControlRequest { request: Some(Request::Decisions(query)) };
+        weft_fuzz::golden("control-decisions", &[request.encode_to_vec(), response.encode_to_vec()].concat());
     }
 
     #[test]
-    fn questions_for_tickets_do_not_change() {
-        let ask = AskTicket { topic: 3, partition: 4, ticket: 17, cancel: true, caller: Some(Caller::default()) };
-        let request = ControlRequest { request: Some(Request::Ticket(ask)) };
+    fn ticket_requests_do_not_change() {
+        let query = AskTicket { topic: 3, partition: 4, ticket: 17, cancel: true, caller: Some(Caller::default()) };
+        let request = ControlRequest { request: Some(Request::Ticket(query)) };
         weft_fuzz::golden("control-ticket", &request.encode_to_vec());
     }
 }

@@ -10,7 +10,7 @@ use weft_link::{LinkStream, Parts};
 use weft_proto::internal::v1::{DeliverRequest, DeliverResponse, deliver_request, deliver_response};
 use weft_shard::ShardManager;
 
-/// Frames between a deliver stream's link and its shard, each way.
+/// Capacity, in frames, of the channel in each direction between a deliver stream and its shard.
 const DELIVER_FRAMES_MAX: usize = 16;
 /// Field numbers of `DeliverResponse` and `PackedFrame`.
 const PACKED_FRAME_FIELD: u32 = 2;
@@ -48,12 +48,12 @@ pub(super) async fn serve(shards: ShardManager, from: NodeId, first: Bytes, stre
         biased;
         _ = serve => {}
         () = shards.lost(from) => {}
-        // When the peer has gone, the requests end and the serving side ends by itself.
+        // If the peer closes the stream, the request channel closes, and `serve` then finishes on its own.
         () = async { read.await; std::future::pending().await } => {}
     }
 }
 
-/// A response as a frame; a packed batch is a part of its own, not copied.
+/// Encodes a response as a frame. A packed batch becomes a separate part, so that it is not copied.
 fn parts(response: DeliverResponse) -> Parts {
     match response.frame {
         Some(deliver_response::Frame::Packed(mut fields)) => {

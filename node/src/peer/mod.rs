@@ -46,7 +46,7 @@ pub(crate) struct PeerDispatcher {
     pub links: Links,
     /// Pending request-reply requests.
     pub inboxes: ReplyInboxes,
-    /// Feeds that the observers here share.
+    /// Tracks the feeds that this node's observers share.
     pub forward: Forwarder,
     /// Push subscriptions that this node runs.
     pub handlers: HandlerDispatcher,
@@ -55,7 +55,8 @@ pub(crate) struct PeerDispatcher {
 }
 
 impl PeerDispatcher {
-    /// The batches take their places in the shard's queue before this returns.
+    /// Appends forwarded batches. They enter their shard's queue before this function returns, which preserves the
+    /// order of requests.
     fn append(&self, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         let mut append = match ForwardAppend::decode(body) {
             Ok(append) => append,
@@ -84,14 +85,15 @@ impl PeerDispatcher {
 }
 
 impl PeerDispatcher {
-    /// A reply to an event that somebody here has asked for, or a publisher's question for what became of its events.
+    /// Serves a request on the deliver lane: a reply to a request-reply event published through this node, a
+    /// publisher's query for the `HANDLED` result, a Kafka group request, a key lookup, or a backup request.
     async fn reply(self, body: Bytes) -> Result<Parts, String> {
         let reply = DeliverReply::decode(body).map_err(|error| unreadable("reply", &error))?;
-        if let Some(mut asked) = reply.await_handled {
-            let caller = Caller::from_wire(asked.caller.take());
-            let answer = self.shards.handled(&caller, asked).await;
+        if let Some(mut awaited) = reply.await_handled {
+            let caller = Caller::from_wire(awaited.caller.take());
+            let result = self.shards.handled(&caller, awaited).await;
             let response =
-                answer.map_or_else(control_response::Response::Error, control_response::Response::AwaitHandled);
+                result.map_or_else(control_response::Response::Error, control_response::Response::AwaitHandled);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
         if let Some(request) = reply.kafka {
@@ -108,7 +110,7 @@ impl PeerDispatcher {
         let event = Event::decode(reply.event).map_err(|error| unreadable("reply's event", &error))?;
         let response = match self.inboxes.deliver(reply.inbox, event) {
             Ok(()) => control_response::Response::Done(Done {}),
-            Err(refusal) => control_response::Response::Error(refusal),
+            Err(rejection) => control_response::Response::Error(rejection),
         };
         Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
     }
@@ -141,8 +143,8 @@ impl Inbound for PeerDispatcher {
                 Lane::Control => dispatcher.replicas.watch(from, first, stream).await,
                 Lane::Bulk => dispatcher.replicas.fetch(from, first, stream).await,
                 Lane::Call => dispatcher.calls.stream(from, first, stream).await,
-                // Dropped, the stream is reset.
-                _ => tracing::debug!(%from, ?lane, "a lane that takes no streams"),
+                // Dropping the stream resets it.
+                _ => tracing::debug!(%from, ?lane, "rejecting a stream on a lane that does not accept streams"),
             }
         })
     }
@@ -152,6 +154,6 @@ impl Inbound for PeerDispatcher {
     }
 }
 
-fn unreadable(what: &str, error: &prost::DecodeError) -> String {
-    format!("the {what} is not readable: {error}")
+fn unreadable(message_kind: &str, error: &prost::DecodeError) -> String {
+    format!("the {message_kind} is not readable: {error}")
 }

@@ -27,20 +27,20 @@ use super::auth::Callers;
 use super::peers::Peers;
 use super::planes::Planes;
 
-/// What clients can ask for, beside events and calls.
-pub(super) struct Api {
-    /// Who asks.
+/// The admin API: everything that clients can request other than publishing, subscribing and calls.
+pub(super) struct Api/*=>AdminApi*/ {
+    /// Authenticates callers.
     pub(super) access: Authenticator,
-    /// Roles and tokens.
-    pub(super) rights: metadata::access::AccessAdmin,
-    /// With `access.admin_token_file`: cancelled once the registry has been told of it.
-    pub(super) admin_told: Option<CancellationToken>,
+    /// Manages roles and tokens.
+    pub(super) rights/*=>access_admin*/: metadata::access::AccessAdmin,
+    /// Set if `access.admin_token_file` is configured. Cancelled once the registry has the token.
+    pub(super) admin_told/*=>admin_token_registered*/: Option<CancellationToken>,
     pub(super) topics: TopicAdmin,
     pub(super) kafka_groups: KafkaGroupAdmin,
     pub(super) backups: BackupAdmin,
     pub(super) schemas: SchemaAdmin,
     pub(super) schedules: ScheduleAdmin,
-    pub(super) bindings: HandlerAdmin,
+    pub(super) bindings/*=>handlers*/: HandlerAdmin,
     pub(super) services: ServiceAdmin,
     pub(super) ownership: OwnershipAdmin,
     pub(super) cluster: ClusterAdmin,
@@ -58,16 +58,16 @@ impl Api {
     ) -> Api {
         let NodeContext { config, host, tasks, name, .. } = context;
         let Planes { instances, handlers, forward, sessions, .. } = planes;
-        let Callers { access, audit, notes } = callers;
+        let Callers { access, audit, notes: audit_records } = callers;
         let store = MetadataStore::new(Arc::new(peers.registry.clone()), peers.view.clone()).audited(audit.clone());
-        if let Some(notes) = notes {
-            publish(context, notes, &audit, sessions.clone(), store.clone());
+        if let Some(audit_records) = audit_records {
+            publish(context, audit_records, &audit, sessions.clone(), store.clone());
         }
-        let rights = metadata::access::AccessAdmin::new(store.clone(), host.clone());
-        let admin_told = admin_token.map(|token| {
-            let told = CancellationToken::new();
-            tasks.spawn("administrator's token", rights.clone().keep_admin(Caller::node(name), token, told.clone()));
-            told
+        let access_admin = metadata::access::AccessAdmin::new(store.clone(), host.clone());
+        let admin_token_registered = admin_token.map(|token| {
+            let registered = CancellationToken::new();
+            tasks.spawn("administrator's token", access_admin.clone().keep_admin(Caller::node(name), token, registered.clone()));
+            registered
         });
         let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
         let schedules = ScheduleAdmin::new(
@@ -80,8 +80,8 @@ impl Api {
         let traffic = TrafficAdmin::new(store.clone(), planes.calls.grpc.stats().clone());
         Api {
             access,
-            rights,
-            admin_told,
+            rights: access_admin,
+            admin_told: admin_token_registered,
             kafka_groups: KafkaGroupAdmin::new(store.clone(), forward.clone()),
             backups: BackupAdmin::new(store.clone(), forward.clone(), host.clone()),
             schemas: SchemaAdmin::new(store.clone(), host.clone()),
@@ -97,10 +97,10 @@ impl Api {
     }
 }
 
-/// Publishes what the audit notes to its topic.
-fn publish(
+/// Spawns the task that publishes audit records to the audit topic.
+fn publish/*=>spawn_audit_publisher*/(
     context: NodeContext<'_>,
-    notes: Receiver<AuditRecord>,
+    records: Receiver<AuditRecord>,
     audit: &AuditLog,
     sessions: SessionManager,
     store: MetadataStore,
@@ -117,5 +117,5 @@ fn publish(
         publisher.register(registry);
         audit.register(registry);
     });
-    context.tasks.for_clients().spawn("audit", publisher.run(notes));
+    context.tasks.for_clients().spawn("audit", publisher.run(records));
 }

@@ -9,30 +9,31 @@ use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProvider};
 use super::NodeContext;
 use super::peers::Peers;
 
-/// How callers are known.
-pub(super) struct Callers {
+/// The components that authenticate callers and audit their actions.
+pub(super) struct Callers/*=>AuthComponents*/ {
     pub(super) access: Authenticator,
     pub(super) audit: AuditLog,
-    /// What the audit notes, if there is a topic for it.
-    pub(super) notes: Option<Receiver<AuditRecord>>,
+    /// The audit records to publish, if `access.audit_topic` is set.
+    pub(super) notes/*=>audit_records*/: Option<Receiver<AuditRecord>>,
 }
 
 impl Callers {
-    /// Begins to follow the keys of the identity provider, if there is one.
+    /// Creates the authenticator and the audit log, and starts refreshing the identity provider's keys if one is
+    /// configured.
     ///
     /// # Errors
-    /// The file with these keys cannot be used.
-    pub(super) async fn know(context: NodeContext<'_>, peers: &Peers) -> Result<Callers> {
+    /// Fails if the file with the provider's keys cannot be used.
+    pub(super) async fn know/*=>start*/(context: NodeContext<'_>, peers: &Peers) -> Result<Callers> {
         let NodeContext { config, host, tasks, reload, metrics, .. } = context;
         let audited = (!config.access.audit_topic.is_empty()).then(|| AuditLog::new(host.clone()));
-        let (audit, notes) = audited.unzip();
+        let (audit, audit_records) = audited.unzip();
         let audit = audit.unwrap_or_default();
         let registry = peers.registry.clone();
-        let ending = Arc::new(move |end| registry.look_again_at(end));
-        let provider = IdentityProvider::start(host, &config.access, ending, reload.clone(), tasks).await;
+        let on_expiry = Arc::new(move |end| registry.look_again_at(end));
+        let provider = IdentityProvider::start(host, &config.access, on_expiry, reload.clone(), tasks).await;
         let provider = provider.map_err(anyhow::Error::msg)?;
         metrics.register(|registry| provider.iter().for_each(|provider| provider.register(registry)));
         let access = Authenticator::new(peers.view.clone()).with(provider, audit.clone());
-        Ok(Callers { access, audit, notes })
+        Ok(Callers { access, audit, notes: audit_records })
     }
 }

@@ -13,7 +13,8 @@ use super::api::Api;
 use super::peers::Peers;
 use super::planes::Planes;
 
-/// Starts the frontend, even without sockets: a node that no longer listens must withdraw its address.
+/// Starts the frontend even without sockets, because a node whose Kafka listener was disabled must withdraw its
+/// advertised address.
 pub(super) fn start(
     context: NodeContext<'_>,
     sockets: KafkaSockets,

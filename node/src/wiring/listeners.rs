@@ -35,7 +35,7 @@ use super::planes::Planes;
 use crate::admin::AdminListener;
 use crate::console::ConsoleBackend;
 
-/// How long an instance may take to describe itself.
+/// Time limit for an instance to respond to a reflection request.
 const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the client, Thrift, Kafka and admin listeners. Shutdown waits for the first three.
@@ -54,7 +54,7 @@ pub(super) fn open(
 
     let kafka = super::kafka::start(context, addresses.kafka, tls.kafka, state.memory.clone(), peers, planes, &api);
     let json = weft_frontend_http::calling(state.clone());
-    let admin_told = api.admin_told.clone();
+    let admin_token_registered = api.admin_told.clone();
     let frontend = client_listener(context, planes, &api, routes, state, tls.api);
     frontend.serve(addresses.client, stopping.listeners.clone());
     let thrift = thrift_listener(context, planes, api, json, tls.thrift);
@@ -66,7 +66,7 @@ pub(super) fn open(
     let draining = stopping.draining.clone();
     let admin =
         AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
-    let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
+    let admin = admin.ready_after(admin_token_registered).behind(tls.admin, reload.clone(), tasks.for_clients());
     admin.serve(addresses.admin, tasks, stopping.listeners.clone());
     (frontend, thrift, kafka)
 }
@@ -100,18 +100,18 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
         .add_service(reflection_alpha)
 }
 
-/// How users' services are asked what they are.
-fn asking(calls: CallProxy<Http2Pool>) -> weft_frontend_grpc::reflection::ReflectionResolver {
-    Arc::new(move |question| {
+/// Returns the resolver that forwards reflection requests to instances of users' services.
+fn asking/*=>reflection_resolver*/(calls: CallProxy<Http2Pool>) -> weft_frontend_grpc::reflection::ReflectionResolver {
+    Arc::new(move |query| {
         let weft_frontend_grpc::reflection::ReflectionQuery { caller, hops, namespace, grpc_service, request } =
-            question;
-        let question = proxy::InstanceQuery { caller, hops, namespace, grpc_service, request };
+            query;
+        let query = proxy::InstanceQuery { caller, hops, namespace, grpc_service, request };
         let calls = calls.clone();
-        Box::pin(async move { proxy::ask(&calls, question, REFLECTION_TIMEOUT).await })
+        Box::pin(async move { proxy::ask(&calls, query, REFLECTION_TIMEOUT).await })
     })
 }
 
-/// What requests over HTTP are translated to: sessions, calls, and gRPC within this node.
+/// Builds the backends of the HTTP frontend: sessions, the call proxy, and in-process gRPC.
 fn http_state(
     context: NodeContext<'_>,
     peers: &Peers,
@@ -120,8 +120,8 @@ fn http_state(
     routes: Routes,
 ) -> weft_frontend_http::HttpState {
     let NodeContext { config, tasks, stopping, metrics, .. } = context;
-    let described = DescriptorCache::new(peers.view.clone());
-    metrics.register(|registry| described.register(registry));
+    let descriptors = DescriptorCache::new(peers.view.clone());
+    metrics.register(|registry| descriptors.register(registry));
     weft_frontend_http::HttpState {
         sessions: planes.sessions.clone(),
         grpc: weft_frontend_grpc::in_process::answering(
@@ -129,7 +129,7 @@ fn http_state(
             GrpcProxy::new(planes.calls.grpc.clone()),
             api.access.clone(),
         ),
-        described,
+        described: descriptors,
         calls: planes.calls.http.clone(),
         tasks: tasks.for_clients(),
         memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()),
@@ -193,8 +193,8 @@ fn client_listener(
         let serving = proxy.clone().serve(request, respond, caller);
         Box::pin(serving)
     });
-    let of_http = planes.calls.http.clone();
-    let takes: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| of_http.find(uri, headers).is_some());
+    let http_proxy = planes.calls.http.clone();
+    let takes: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| http_proxy.find(uri, headers).is_some());
     let http = weft_frontend_http::router(state, &config.api.cors_origins);
     let serves = weft_listener::ClientRoutes { routes, calls, http, takes, access: api.access.clone() };
     let frontend = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());

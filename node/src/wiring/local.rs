@@ -15,24 +15,24 @@ use crate::addresses::Addresses;
 use crate::config::{Config, PortsTls, Role};
 use crate::node_name;
 
-/// What a node has by itself.
-pub(super) struct Local {
+/// The resources that a node opens before it contacts any other node.
+pub(super) struct Local/*=>LocalResources*/ {
     pub(super) me: Me,
     pub(super) ports: Ports,
-    /// The administrator's, if the configuration names one.
+    /// The admin token, if `access.admin_token_file` is set.
     pub(super) admin_token: Option<TokenRecord>,
     pub(super) storage: Storage,
-    /// The replicas in the storage.
+    /// The replicas recovered from the data directory.
     pub(super) recovered: Vec<RecoveredGroup>,
 }
 
-/// Who this node is.
-pub(super) struct Me {
-    /// As the registry should know it.
+/// This node's identity.
+pub(super) struct Me/*=>NodeIdentity*/ {
+    /// The record that the registry should hold for this node.
     pub(super) record: NodeRecord,
-    /// As it greets its peers.
+    /// The identity that this node presents in the link handshake.
     pub(super) hello: weft_link::Me,
-    /// What proves it.
+    /// The certificate and key that prove the identity.
     pub(super) credentials: Credentials,
 }
 
@@ -43,10 +43,10 @@ pub(super) struct Ports {
 }
 
 impl Local {
-    /// Reads the files that the configuration names, binds the ports and opens the data folder.
+    /// Reads the files that the configuration names, binds the ports and opens the data directory.
     ///
     /// # Errors
-    /// Names the file, the port or the folder that cannot be used, and why.
+    /// Names the file, port or directory that cannot be used, and the reason.
     pub(super) async fn open(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks) -> Result<Local> {
         let open = config.open_doors();
         ensure!(open.is_empty(), "{}", open.join("; "));
@@ -54,9 +54,9 @@ impl Local {
         let files = config.tls.clone();
         let credentials = host.run_blocking(move || weft_tls::load(&*disk, &files)).await?;
         let name = node_name(config, &credentials.name)?;
-        let of_ports = config.clone();
-        let reads = host.clone();
-        let tls = host.run_blocking(move || PortsTls::open(&reads, &of_ports)).await?;
+        let tls_config = config.clone();
+        let blocking_host = host.clone();
+        let tls = host.run_blocking(move || PortsTls::open(&blocking_host, &tls_config)).await?;
         for port in config.bare_ports() {
             tracing::warn!("{port}");
         }
@@ -75,7 +75,8 @@ impl Local {
         }
         let record = record(config, &name, &identity, &addresses);
         tracing::info!(node = %identity.node, name, version = VERSION, clients = addresses.client_address, "starting");
-        // Who still holds replicas from another time has all links, until it is started without them.
+        // An edge node that still holds replicas from its time as a core node keeps links to all nodes, until it
+        // restarts without replicas.
         let is_apart = record.edge && recovered.is_empty();
         let hello = hello(&record, &identity, addresses.peer_address, is_apart);
         let me = Me { record, hello, credentials };

@@ -23,25 +23,26 @@ use local::Local;
 use peers::Peers;
 use planes::Planes;
 
-/// What all steps but the first are given.
+/// The inputs that every startup step after the first receives.
 #[derive(Clone, Copy)]
 struct NodeContext<'a> {
     config: &'a Config,
     host: &'a Arc<dyn Host>,
     tasks: &'a Tasks,
-    /// Each has the certificates' files looked at.
+    /// Each notification triggers a check of the certificate files.
     reload: &'a Arc<Notify>,
     stopping: &'a Stopping,
-    /// This node's.
+    /// This node's name.
     name: &'a str,
     /// Where each step registers its components' metrics.
     metrics: &'a MetricsRegistry,
 }
 
-/// Starts a node. What it has begun when this fails or is dropped ends with `tasks`.
+/// Starts a node. If this fails or is dropped, the caller must stop `tasks` to end the components that have already
+/// started.
 ///
 /// # Errors
-/// What keeps it from starting: the data folder, a certificate, an address in use.
+/// Fails if the data directory or a certificate cannot be used, or if an address is in use.
 pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, reload: &Arc<Notify>) -> Result<Node> {
     let Local { me, ports, admin_token, storage, recovered } = Local::open(config, host, tasks).await?;
     let name = me.record.name.clone();

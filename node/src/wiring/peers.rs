@@ -17,23 +17,24 @@ use weft_telemetry::decisions::DecisionLog;
 use super::NodeContext;
 use super::local::Me;
 
-/// What a node has with others.
+/// The components that connect this node to the rest of the cluster.
 pub(super) struct Peers {
     pub(super) links: Links,
     pub(super) gossip: Gossip,
     pub(super) replicas: ReplicaManager,
     pub(super) registry: RegistryHandle,
-    /// What this node knows of its cluster.
+    /// This node's current view of the cluster.
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
     pub(super) decisions: DecisionLog,
 }
 
 impl Peers {
-    /// Opens the links and looks for others. Of the replicas only the registry's starts: the rest wait for `Shards`.
+    /// Opens the links, and starts gossip and the registry's replica. Shard replicas start later, once the
+    /// `ShardManager` exists.
     ///
     /// # Errors
-    /// The links' address cannot be had, or a setting or a certificate does not fit.
-    pub(super) async fn meet(
+    /// Fails if the peer address cannot be bound, or if a link setting or the certificate is invalid.
+    pub(super) async fn meet/*=>start*/(
         context: NodeContext<'_>,
         me: Me,
         storage: &Storage,
@@ -54,11 +55,11 @@ impl Peers {
         links.tell_verdicts(decisions.on_verdict());
         tasks.spawn("certificate", links.clone().watch_certificate(config.tls.clone(), reload.clone()));
         let seeds = config.node.seeds.clone();
-        // Edge nodes take no part in gossip: the node that each follows tells it of the others.
-        let met_at = if links.me().edge { Vec::new() } else { seeds.clone() };
+        // Edge nodes do not gossip. Each receives the membership from the core node that it follows.
+        let gossip_seeds = if links.me().edge { Vec::new() } else { seeds.clone() };
         let full = storage.full_watch();
-        let of_gossip = config.gossip.clone();
-        let gossip = Gossip::start(host.clone(), of_gossip, links.clone(), met_at, full, tasks);
+        let gossip_config = config.gossip.clone();
+        let gossip = Gossip::start(host.clone(), gossip_config, links.clone(), gossip_seeds, full, tasks);
         let (replicas, registry) = ReplicaManager::open(weft_replicas::ReplicaParts {
             host: host.clone(),
             tasks: tasks.clone(),

@@ -27,8 +27,8 @@ use super::peers::Peers;
 use crate::peer::{CallProxies, PeerDispatcher};
 use crate::shared_limits::ShareExchange;
 
-/// What does the work.
-pub(super) struct Planes {
+/// The components of the two data planes: the broker for events, and the mesh for calls.
+pub(super) struct Planes/*=>DataPlanes*/ {
     pub(super) shards: ShardManager,
     pub(super) instances: InstanceManager,
     pub(super) calls: CallProxies,
@@ -38,11 +38,11 @@ pub(super) struct Planes {
 }
 
 impl Planes {
-    /// Starts them and the replicas of the shards, and has peers answered. `listening`: this node's own addresses, where
-    /// no instance can be.
+    /// Starts the broker, the mesh and the shard replicas, and begins to serve peer requests. `listening` holds this
+    /// node's own addresses, which no instance may register.
     ///
     /// # Errors
-    /// What the configuration says of instances cannot be used.
+    /// Fails if the shards cannot start, or if a configured instance or the TLS files for calls are invalid.
     pub(super) async fn start(
         context: NodeContext<'_>,
         storage: &Storage,
@@ -67,17 +67,17 @@ impl Planes {
         let dialer = open_dialer(context).await?;
         let instances = start_instances(context, peers, dialer.clone(), listening)?;
         let handlers = HandlerDispatcher::new(links.clone(), view.clone());
-        let of_forward = config.forward.clone();
+        let forward_config = config.forward.clone();
         let for_clients = tasks.for_clients();
         let forward =
-            Forwarder::new(shards.clone(), links.clone(), view.clone(), of_forward, host.clone(), for_clients.clone());
+            Forwarder::new(shards.clone(), links.clone(), view.clone(), forward_config, host.clone(), for_clients.clone());
         let inboxes = ReplyInboxes::default();
-        let of_events = config.events.clone();
+        let events_config = config.events.clone();
         let stop = context.stopping.listeners.clone();
         let sessions = SessionManager::new(
             forward.clone(),
             registry.clone(),
-            of_events,
+            events_config,
             host.clone(),
             inboxes.clone(),
             stop,
@@ -111,8 +111,9 @@ impl Planes {
         Ok(planes)
     }
 
-    /// Begins to bring events on from the shards: those of outboxes to their topics, those of groups to their handlers.
-    fn push(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
+    /// Starts the tasks that push events out of the shards: outbox records to their topics, and the events of groups to
+    /// their handlers.
+    fn push/*=>start_push_delivery*/(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
         let NodeContext { config, host, tasks, name, metrics, .. } = context;
         let Planes { shards, calls, handlers, forward, sessions, .. } = self;
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
@@ -148,7 +149,7 @@ impl Planes {
         });
     }
 
-    /// Makes visible what they count.
+    /// Registers the components' metrics, and the callbacks that refresh them before each scrape.
     fn register(&self, context: NodeContext<'_>) {
         context.metrics.register(|registry| {
             self.shards.metrics().register(registry);
@@ -165,9 +166,9 @@ impl Planes {
             call_stats.refresh();
             Box::pin(std::future::ready(()))
         }));
-        let looked_at = self.shards.clone();
+        let sampled_shards = self.shards.clone();
         context.metrics.sample_with(Arc::new(move || {
-            let shards = looked_at.clone();
+            let shards = sampled_shards.clone();
             Box::pin(async move { shards.look_at_groups().await })
         }));
     }
@@ -191,7 +192,8 @@ async fn open_dialer(context: NodeContext<'_>) -> Result<Dialer> {
     Ok(dialer.map_err(anyhow::Error::msg)?.with_certificate(certificate))
 }
 
-/// Instances of users' services: those that register, those of the configuration, and those of Kubernetes.
+/// Starts the instance manager, registers the instances in the configuration, and starts Kubernetes service discovery
+/// if it is enabled.
 fn start_instances(
     context: NodeContext<'_>,
     peers: &Peers,
@@ -201,28 +203,28 @@ fn start_instances(
     let NodeContext { config, host, tasks, .. } = context;
     let registry = peers.registry.clone();
     let links = peers.links.clone();
-    let of_instances = config.instances.clone();
+    let instances_config = config.instances.clone();
     let instances =
-        InstanceManager::start(host.clone(), tasks.clone(), registry, links, dialer, listening, of_instances);
+        InstanceManager::start(host.clone(), tasks.clone(), registry, links, dialer, listening, instances_config);
     for service in &config.services {
         let put = service.registration().map_err(anyhow::Error::msg).context("a service of the configuration")?;
         instances.register_at_start(put, service.tls_ca.clone());
     }
     #[cfg(feature = "kubernetes")]
     {
-        let counted = crate::kubernetes::Metrics::default();
-        context.metrics.register(|registry| counted.register(registry));
+        let kubernetes_metrics = crate::kubernetes::Metrics::default();
+        context.metrics.register(|registry| kubernetes_metrics.register(registry));
         if config.kubernetes.services {
             let instances = instances.clone();
             let registry = peers.registry.clone();
-            let following = crate::kubernetes::follow(instances, registry, config.kubernetes.clone(), counted);
-            tasks.spawn("services of Kubernetes", following);
+            let discovery = crate::kubernetes::follow(instances, registry, config.kubernetes.clone(), kubernetes_metrics);
+            tasks.spawn("services of Kubernetes", discovery);
         }
     }
     Ok(instances)
 }
 
-/// Calls to instances: one router decides for all protocols.
+/// Starts a call proxy for each protocol. They share one router.
 fn start_calls(
     context: NodeContext<'_>,
     peers: &Peers,
@@ -233,7 +235,7 @@ fn start_calls(
     limits: Arc<SharedLimits>,
 ) -> CallProxies {
     let NodeContext { config, host, tasks, .. } = context;
-    let told = instances.clone();
+    let instance_manager = instances.clone();
     let router = CallRouter::new(weft_mesh::MeshParts {
         host: host.clone(),
         tasks: tasks.for_clients(),
@@ -244,7 +246,7 @@ fn start_calls(
         config: config.calls.clone(),
         thrift_bytes_max: config.thrift.message_bytes_max.as_u64(),
         telemetry,
-        failed: Arc::new(move |id, reason: &str| told.failed(id, reason)),
+        failed: Arc::new(move |id, reason: &str| instance_manager.failed(id, reason)),
         decisions: peers.decisions.clone(),
         audit,
         limits,
@@ -256,8 +258,8 @@ fn start_calls(
     }
 }
 
-/// How calls ask how far the registry is.
-fn newest(registry: RegistryHandle, timeout: Duration) -> weft_mesh::CommitIndexSource {
+/// Returns the callback with which the mesh reads the registry's latest committed index.
+fn newest/*=>commit_index_source*/(registry: RegistryHandle, timeout: Duration) -> weft_mesh::CommitIndexSource {
     Arc::new(move || {
         let registry = registry.clone();
         Box::pin(async move { Ok(registry.read(timeout).await?.applied().map_or(0, |at| at.index)) })

@@ -4,7 +4,7 @@
 mod labels;
 mod offer;
 mod settings;
-mod wanted;
+mod wanted/*=>desired*/;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -24,26 +24,28 @@ use crate::config::KubernetesConfig;
 use wanted::{Changes, Wanted};
 use watch::Cluster;
 
-/// What has changed is looked at so often, together.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// All is compared again so often: an instance may have been deregistered by hand, or a change refused.
-const COMPARE_EVERY: Duration = Duration::from_secs(2);
-/// Between two looks whether this node leads the registry, and two tries to speak to Kubernetes' API at all.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Instances that are registered or deregistered at a time.
+/// Changes from the watches are batched and applied at this interval.
+const LOOK_EVERY/*=>BATCH_INTERVAL*/: Duration = Duration::from_millis(100);
+/// Interval of a full reconciliation even without changes, because an instance may have been deregistered manually, or
+/// a change may have been rejected.
+const COMPARE_EVERY/*=>RESYNC_INTERVAL*/: Duration = Duration::from_secs(2);
+/// Delay between checks of whether this node leads the registry, and between attempts to create the Kubernetes client.
+const AGAIN_AFTER/*=>RETRY_INTERVAL*/: Duration = Duration::from_secs(1);
+/// Maximum number of concurrent registrations, deregistrations or declarations.
 const CHANGES_MAX: usize = 32;
 /// How long a declaration or a change of settings may take to commit.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Follows the Services while this node leads the registry, for as long as the node runs.
-pub(crate) async fn follow(
+/// Runs for the node's lifetime, and reconciles the registry with the Kubernetes Services whenever this node leads the
+/// registry.
+pub(crate) async fn follow/*=>run_discovery*/(
     instances: InstanceManager,
     registry: RegistryHandle,
     config: KubernetesConfig,
     metrics: Metrics,
 ) {
     registry.ready().await;
-    let mut told = String::new();
+    let mut logged_error = String::new();
     loop {
         if registry.acting() {
             match super::client() {
@@ -53,9 +55,9 @@ pub(crate) async fn follow(
                         .run(cluster)
                         .await;
                 }
-                Err(error) if error != told => {
+                Err(error) if error != logged_error => {
                     tracing::error!(error, "Kubernetes service discovery is not running");
-                    told = error;
+                    logged_error = error;
                 }
                 Err(_) => {}
             }
@@ -66,11 +68,11 @@ pub(crate) async fn follow(
     }
 }
 
-struct Follower<'a> {
+struct Follower/*=>Reconciler*/<'a> {
     instances: &'a InstanceManager,
     registry: &'a RegistryHandle,
     metrics: &'a Metrics,
-    /// What was logged already, by Service or instance.
+    /// The errors that have already been logged, by Service or instance.
     faults: BTreeMap<String, String>,
 }
 
@@ -78,24 +80,25 @@ impl Follower<'_> {
     /// Runs until another node leads the registry.
     async fn run(mut self, mut cluster: Cluster) {
         tracing::info!("watching Kubernetes Services annotated with weft.dev/service");
-        let mut look = interval(LOOK_EVERY);
+        let mut ticks = interval(LOOK_EVERY);
         let mut changed = true;
         let mut compared = Instant::now();
         while self.registry.acting() {
             tokio::select! {
                 Some(()) = cluster.changes.next() => changed = true,
-                _ = look.tick() => if changed || compared.elapsed() >= COMPARE_EVERY {
+                _ = ticks.tick() => if changed || compared.elapsed() >= COMPARE_EVERY {
                     if let Some(wanted) = cluster.wanted() {
                         self.compare(wanted, cluster.pod_faults().collect()).await;
                     }
-                    (changed, compared) = (false, Instant::now());
+                    changed = false;
+                    compared = Instant::now();
                 },
             }
         }
     }
 
-    /// Updates the registry to match `wanted`, and reports what prevents that, together with `pod_faults`.
-    async fn compare(&mut self, wanted: Wanted, pod_faults: Vec<(String, String)>) {
+    /// Updates the registry to match `wanted`. Logs new errors, including `pod_faults`, and updates the metrics.
+    async fn compare/*=>reconcile*/(&mut self, wanted: Wanted, pod_faults: Vec<(String, String)>) {
         // A service is declared before it is configured, and its keys are recorded after that. Both precede its instances.
         let mut undeclared = self.declare(&wanted).await;
         let unconfigured = self.configure(&wanted).await;
@@ -117,7 +120,7 @@ impl Follower<'_> {
         let removed: Vec<_> = removed.buffer_unordered(CHANGES_MAX).collect().await;
         let registered = futures::stream::iter(put).map(|put| async move {
             let address = put.instance.as_ref().map(|it| it.address.clone()).unwrap_or_default();
-            let what = format!("{} at {address}", put.service);
+            let subject = format!("{} at {address}", put.service);
             let done = instances.register_anywhere(put).await;
             if let Ok(instance) = &done {
                 tracing::info!(
@@ -127,11 +130,11 @@ impl Follower<'_> {
                     "registered a Kubernetes endpoint"
                 );
             }
-            (what, done.map(drop))
+            (subject, done.map(drop))
         });
         let registered: Vec<_> = registered.buffer_unordered(CHANGES_MAX).collect().await;
-        let refused =
-            removed.into_iter().chain(registered).filter_map(|(what, done)| Some((what, done.err()?.message)));
+        let rejected =
+            removed.into_iter().chain(registered).filter_map(|(subject, done)| Some((subject, done.err()?.message)));
         let truncated = wanted.truncated.iter().map(|origin| {
             let problem = format!(
                 "a pod has more than the {INSTANCE_METADATA_MAX} entries or {INSTANCE_METADATA_BYTES_MAX} bytes of \
@@ -140,9 +143,9 @@ impl Follower<'_> {
             (format!("the pod labels of {origin}"), problem)
         });
         let mut faults = wanted.faults;
-        faults.extend(undeclared.into_iter().chain(unconfigured).chain(refused).chain(truncated).chain(pod_faults));
-        for (what, why) in faults.iter().filter(|(what, why)| self.faults.get(*what) != Some(why)) {
-            tracing::warn!("{what}, from Kubernetes: {why}");
+        faults.extend(undeclared.into_iter().chain(unconfigured).chain(rejected).chain(truncated).chain(pod_faults));
+        for (subject, why) in faults.iter().filter(|(subject, why)| self.faults.get(*subject) != Some(why)) {
+            tracing::warn!("{subject}, from Kubernetes: {why}");
         }
         self.metrics.instances.set(i64::try_from(wanted.instances.len()).unwrap_or(i64::MAX));
         self.metrics.faults.set(i64::try_from(faults.len() + wanted.unread.len()).unwrap_or(i64::MAX));
@@ -170,7 +173,8 @@ impl Follower<'_> {
         faults
     }
 
-    /// Makes the registry keep the services of existing Services, before their last instances go. Returns the errors by service.
+    /// Declares the services of existing Kubernetes Services, so that the registry keeps them when their last instance
+    /// is removed. Returns the errors by service.
     async fn declare(&self, wanted: &Wanted) -> Vec<(String, String)> {
         let state = self.registry.state();
         if state.level() < DECLARED_SERVICES {

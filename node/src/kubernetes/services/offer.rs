@@ -18,7 +18,7 @@ const KEYS: [&str; 8] = ["service", "namespace", "port", "protocol", "check", "t
 const PROTOCOLS: [(&str, &str); 3] = [("thrift", names::THRIFT), ("http", names::HTTP), ("grpc", "")];
 
 /// The services that a Kubernetes Service offers.
-pub(super) struct Offer<'a> {
+pub(super) struct Offer/*=>ServiceOffer*/<'a> {
     /// The names of the services that its pods serve.
     pub(super) names: Vec<String>,
     /// The name of the port in its slices; a Service's only port may have none.
@@ -31,7 +31,7 @@ pub(super) struct Offer<'a> {
 
 impl<'a> Offer<'a> {
     /// # Errors
-    /// Names the invalid annotation and its valid values. Errors in settings are left to [`Offer::settings`].
+    /// Names the invalid annotation and its valid values. Errors in settings are left to [`Self::settings`].
     pub(super) fn of(service: &'a Service) -> Result<Offer<'a>, String> {
         let metadata = &service.metadata;
         let annotations: BTreeMap<&str, &str> = metadata
@@ -66,7 +66,7 @@ impl<'a> Offer<'a> {
             namespace: value("namespace").to_owned(),
             grpc_services: routes(&names, value("host"), value("path"))?,
             tls,
-            // No certificate names the address of a pod.
+            // Certificates do not contain pod addresses, so verify the Service's DNS name.
             tls_name: if tls { format!("{name}.{namespace}.svc") } else { String::new() },
             check: value("check").to_owned(),
             metadata: [(ORIGIN.to_owned(), format!("{namespace}/{name}"))].into(),
@@ -131,8 +131,8 @@ fn check_protocol(protocol: &str, services: &[String]) -> Result<(), String> {
     }
 }
 
-/// Which requests an HTTP service takes: those to its hosts, with commas between them, whose path begins with `path`. None are
-/// named if both are empty.
+/// Returns the routes of an HTTP service: one for each of the comma-separated `hosts`, with the path prefix `path`.
+/// Returns no routes if both are empty.
 fn routes(services: &[String], hosts: &str, path: &str) -> Result<Vec<String>, String> {
     if hosts.is_empty() && path.is_empty() {
         return Ok(Vec::new());
@@ -147,20 +147,21 @@ fn routes(services: &[String], hosts: &str, path: &str) -> Result<Vec<String>, S
     }
 }
 
-/// The name of the port that is meant: by its name, its number, or as the only one.
-fn port<'a>(ports: &'a [ServicePort], meant: &str) -> Result<&'a str, String> {
-    let found = match (meant, ports) {
+/// Returns the name of the port that `selector` identifies by name or number. An empty selector requires the Service to
+/// have exactly one port.
+fn port<'a>(ports: &'a [ServicePort], selector: &str) -> Result<&'a str, String> {
+    let found = match (selector, ports) {
         ("", [only]) => Some(only),
         ("", _) => None,
-        (meant, _) => ports.iter().find(|port| text(&port.name) == meant || port.port.to_string() == meant),
+        (selector, _) => ports.iter().find(|port| text(&port.name) == selector || port.port.to_string() == selector),
     };
-    let there =
+    let available =
         || ports.iter().map(|port| format!("{} ({})", text(&port.name), port.port)).collect::<Vec<_>>().join(", ");
-    match (found, meant) {
+    match (found, selector) {
         (Some(port), _) => Ok(text(&port.name)),
         (None, "") => {
-            Err(format!("the Service does not have exactly one port: {}; name one with {PREFIX}port", there()))
+            Err(format!("the Service does not have exactly one port: {}; name one with {PREFIX}port", available()))
         }
-        (None, _) => Err(format!("{PREFIX}port is `{meant}`, but the Service has these: {}", there())),
+        (None, _) => Err(format!("{PREFIX}port is `{selector}`, but the Service has these: {}", available())),
     }
 }

@@ -17,11 +17,12 @@ use super::offer::{Offer, PREFIX};
 use super::settings::AnnotatedSettings;
 use crate::config::ServiceConfig;
 
-/// An instance with this metadata comes from Kubernetes, from the Service that it names, and goes with its endpoint.
+/// The metadata key that marks an instance as coming from Kubernetes. Its value names the Service. Such an instance is
+/// deregistered when its endpoint disappears.
 pub(super) const ORIGIN: &str = "weft.dev/kubernetes";
 /// The label by which a slice names its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// As for nodes that name none.
+/// The zone of an endpoint that has none. It matches the default of `node.zone`.
 const ZONE_DEFAULT: &str = "default";
 
 /// The namespace and name of a service.
@@ -31,7 +32,7 @@ type InstanceKey = (String, String, String);
 
 /// The services and instances that Kubernetes defines.
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct Wanted/*=>DesiredState*/ {
     pub(super) instances: BTreeMap<InstanceKey, PutInstance>,
     /// The instances whose pod's labels are not known. They keep their registered metadata.
     pub(super) unlabelled: BTreeSet<InstanceKey>,
@@ -39,24 +40,24 @@ pub(super) struct Wanted {
     pub(super) truncated: BTreeSet<String>,
     /// The settings of each service, or the reason why they are invalid. Invalid settings do not affect instances.
     pub(super) settings: BTreeMap<ServiceKey, Result<AnnotatedSettings, String>>,
-    /// Services, as `namespace/name`, whose annotations are wrong: why, and what would be right. What is registered for them
-    /// stays as it is.
+    /// The errors of Services with invalid annotations, by `namespace/name`. Their existing registrations are left
+    /// unchanged.
     pub(super) faults: BTreeMap<String, String>,
     /// The services that exist even without a ready endpoint, by namespace and name.
     pub(super) services: BTreeMap<ServiceKey, ServiceDeclaration>,
-    /// Kubernetes namespaces that have not been read yet. What is registered for them stays as it is.
+    /// Kubernetes namespaces that have not been read yet. Their existing registrations are left unchanged.
     pub(super) unread: BTreeSet<String>,
 }
 
-/// What is to be done so that the registry has what is wanted.
+/// The instances to deregister and to register so that the registry matches the desired state.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Changes {
+pub(super) struct Changes/*=>InstanceChanges*/ {
     pub(super) gone: Vec<InstanceId>,
     pub(super) put: Vec<PutInstance>,
 }
 
-/// Whether a Service asks for anything.
-pub(super) fn concerns(service: &Service) -> bool {
+/// Whether a Service has any Weft annotation.
+pub(super) fn concerns/*=>is_annotated*/(service: &Service) -> bool {
     service.metadata.annotations.iter().flatten().any(|(key, _)| key.starts_with(PREFIX))
 }
 
@@ -186,20 +187,21 @@ impl Wanted {
         commands.map(|((namespace, service), declaration)| DeclareService { namespace, service, declaration }).collect()
     }
 
-    /// Compares with what is registered. Instances that are not from Kubernetes stay, unless a Service has their place.
+    /// Compares the desired instances with the registered ones. An instance that is not from Kubernetes is left alone,
+    /// unless a desired instance has the same service and address and replaces it.
     pub(super) fn changes(&self, registered: &State) -> Changes {
         let mut changes = Changes::default();
         let mut missing = self.instances.clone();
         for instance in registered.instances() {
             let Some(origin) = instance.metadata.get(ORIGIN) else { continue };
-            let place = (instance.namespace.clone(), instance.service.clone(), instance.address.clone());
-            match missing.get_mut(&place) {
+            let key = (instance.namespace.clone(), instance.service.clone(), instance.address.clone());
+            match missing.get_mut(&key) {
                 Some(put) => {
-                    if let Some(wanted) = put.instance.as_mut().filter(|_| self.unlabelled.contains(&place)) {
+                    if let Some(wanted) = put.instance.as_mut().filter(|_| self.unlabelled.contains(&key)) {
                         add_labels(&mut wanted.metadata, instance.metadata.clone());
                     }
                     if is_registered(put, instance, registered) {
-                        missing.remove(&place);
+                        missing.remove(&key);
                     }
                 }
                 None if self.is_unknown(origin) => {}
@@ -211,14 +213,14 @@ impl Wanted {
     }
 }
 
-/// Whether an instance is as it is wanted, and its service is found by all that it is to be found by.
+/// Whether `instance` has the desired settings, and its service has all the names and routes in `put`.
 fn is_registered(put: &PutInstance, instance: &InstanceRecord, registered: &State) -> bool {
     let service = registered.service(&put.namespace, &put.service);
     let has = |name: &String| service.is_some_and(|service| service.record().grpc_services.contains(name));
     put.instance.as_ref().is_some_and(|wanted| *wanted == settings(instance)) && put.grpc_services.iter().all(has)
 }
 
-/// What of an instance was asked for; the rest is the registry's.
+/// Returns the fields of an instance that its registration specified. Clears the fields that the registry assigns.
 fn settings(instance: &InstanceRecord) -> InstanceRecord {
     InstanceRecord {
         id: 0,
@@ -240,14 +242,14 @@ pub(super) fn text(field: &Option<String>) -> &str {
 /// Returns the instances of one Service, each with the name of its pod if it has one.
 ///
 /// # Errors
-/// One sentence that names the annotation and what would be right.
+/// Names the invalid annotation and its valid values.
 fn instances<'a>(
     offer: &Offer<'_>,
     service: &Service,
     slices: &[&'a EndpointSlice],
 ) -> Result<Vec<(PutInstance, Option<&'a str>)>, String> {
     let mut endpoints = Vec::new();
-    // Pods of a dual-stack cluster are there twice, once for each family.
+    // In a dual-stack cluster each pod appears once per address family, so only the Service's primary family is used.
     let family = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
     for slice in slices.iter().filter(|slice| family.is_none_or(|family| slice.address_type == *family)) {
         let port = slice.ports.iter().flatten().find(|port| text(&port.name) == offer.port);

@@ -21,9 +21,9 @@ use crate::config::KubernetesConfig;
 use crate::kubernetes::Metrics;
 
 /// The watched objects of the Kubernetes cluster.
-pub(super) struct Cluster {
+pub(super) struct Cluster/*=>ClusterWatch*/ {
     scopes: Vec<Scope>,
-    /// Yields when something has changed. A lost watch restarts by itself.
+    /// Yields when a watched object has changed. A broken watch restarts automatically.
     pub(super) changes: BoxStream<'static, ()>,
 }
 
@@ -72,7 +72,8 @@ impl Cluster {
             // Only the names of Services without Weft's annotations are kept.
             let (services, changed) = watch(client, namespace, metrics, |service: &mut Service| {
                 if !concerns(service) {
-                    (service.spec, service.metadata.annotations) = (None, None);
+                    service.spec = None;
+                    service.metadata.annotations = None;
                 }
                 service.status = None;
             });
@@ -101,7 +102,8 @@ impl Cluster {
         Cluster { scopes, changes: select_all(changes).boxed() }
     }
 
-    /// Returns what the namespaces that have been read define, or `None` while a watch of all namespaces has not been read.
+    /// Returns the desired state of the namespaces that have been read, or `None` while a watch of all namespaces has
+    /// not been read.
     pub(super) fn wanted(&self) -> Option<Wanted> {
         let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
         let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;

@@ -1,4 +1,4 @@
-//! Which services and instances follow from the objects of Kubernetes.
+//! Tests of the services and instances that are derived from Kubernetes objects.
 
 use serde_json::{Value, json};
 use weft_cluster::ids::LogPosition;
@@ -35,7 +35,7 @@ fn ports() -> Value {
     json!([{"name": "grpc", "port": 80}, {"name": "web", "port": 81}])
 }
 
-/// A registry that holds these registrations and, in place of an origin, an instance that somebody registered by hand.
+/// Returns a registry with these registrations, and one manually registered instance that has no Kubernetes origin.
 fn registry(put: &[PutInstance]) -> State {
     let records = put.iter().zip(1..).map(|(put, id)| InstanceRecord {
         id,
@@ -77,7 +77,7 @@ fn registry(put: &[PutInstance]) -> State {
 }
 
 #[test]
-fn endpoints_that_are_ready_are_instances_and_go_when_they_are_not() {
+fn registers_ready_endpoints_and_deregisters_others() {
     let annotations =
         json!({"weft.dev/service": "shop.Cart, shop.Stock", "weft.dev/port": "grpc", "weft.dev/check": "grpc"});
     let services = [service("cart", annotations, ports()), service("other", json!({"a": "b"}), ports())];
@@ -91,26 +91,26 @@ fn endpoints_that_are_ready_are_instances_and_go_when_they_are_not() {
     let slices = [slice("cart", "IPv4", all), slice("cart", "IPv6", six.clone()), slice("other", "IPv4", six)];
     let wanted = unlabelled(&services, &slices);
     assert!(wanted.faults.is_empty(), "{:?}", wanted.faults);
-    let places: Vec<_> = wanted.instances.keys().map(|(_, service, address)| format!("{service} {address}")).collect();
-    let there =
+    let addresses: Vec<_> = wanted.instances.keys().map(|(_, service, address)| format!("{service} {address}")).collect();
+    let expected =
         ["shop.Cart 10.1.0.1:8080", "shop.Cart 10.1.0.2:8080", "shop.Stock 10.1.0.1:8080", "shop.Stock 10.1.0.2:8080"];
-    assert_eq!(places, there);
+    assert_eq!(addresses, expected);
 
     let changes = wanted.changes(&registry(&[]));
     assert_eq!((changes.gone.len(), changes.put.len()), (0, 4));
     assert_eq!(changes.put[0].instance.as_ref().map(|it| it.zone.as_str()), Some("east"));
     let registered = registry(&changes.put);
-    assert_eq!(wanted.changes(&registered), Changes::default(), "what is there stays");
+    assert_eq!(wanted.changes(&registered), Changes::default(), "registered instances need no change");
 
     let fewer = unlabelled(&services, &[slice("cart", "IPv4", json!([endpoint("10.1.0.2", json!(true))]))]);
     let changes = fewer.changes(&registered);
     assert_eq!((changes.gone.as_slice(), changes.put.len()), ([1, 3].map(InstanceId).as_slice(), 0));
     let none = unlabelled(&[], &[]).changes(&registered);
-    assert_eq!(none.gone, [1, 2, 3, 4].map(InstanceId), "what was registered by hand stays");
+    assert_eq!(none.gone, [1, 2, 3, 4].map(InstanceId), "the manually registered instance stays");
 }
 
 #[test]
-fn settings_that_change_are_registered_anew() {
+fn reregisters_instance_when_settings_change() {
     let one = json!([{"addresses": ["10.1.0.1"]}]);
     let slices = [slice("cart", "IPv4", one)];
     let offered = |check: &str| {
@@ -125,7 +125,7 @@ fn settings_that_change_are_registered_anew() {
 }
 
 #[test]
-fn an_http_service_takes_the_requests_that_its_annotations_say() {
+fn http_routes_come_from_annotations() {
     let slices = [slice("cart", "IPv4", json!([{"addresses": ["10.1.0.1"]}]))];
     let offered = |more: Value| {
         let mut annotations =
@@ -139,7 +139,7 @@ fn an_http_service_takes_the_requests_that_its_annotations_say() {
         let puts = wanted.instances.values();
         puts.flat_map(|put| put.grpc_services.iter().filter(|name| name.starts_with("http://")).cloned()).collect()
     };
-    assert!(routes(&offered(json!({}))).is_empty(), "the registry chooses the usual one");
+    assert!(routes(&offered(json!({}))).is_empty(), "the registry chooses the default route");
     let at_host = offered(json!({"weft.dev/host": "shop.example, www.shop.example", "weft.dev/path": "/cart"}));
     assert_eq!(routes(&at_host), ["http://shop.example/cart", "http://www.shop.example/cart"]);
     let put = at_host.instances.values().next().and_then(|put| put.instance.clone()).expect("an instance");
@@ -147,13 +147,13 @@ fn an_http_service_takes_the_requests_that_its_annotations_say() {
     assert_eq!(put.check.and_then(|check| check.kind), Some(Kind::HttpPath("/healthz".into())));
 
     let registered = registry(&at_host.changes(&registry(&[])).put);
-    assert_eq!(at_host.changes(&registered), Changes::default(), "what is there stays");
+    assert_eq!(at_host.changes(&registered), Changes::default(), "registered instances need no change");
     let elsewhere = offered(json!({"weft.dev/host": "shop.test"}));
     assert_eq!(elsewhere.changes(&registered).put.len(), 1, "the registry learns of another host");
 }
 
 #[test]
-fn wrong_annotations_are_told_and_take_nothing_away() {
+fn invalid_annotations_are_reported_and_deregister_nothing() {
     let cases = [
         (json!({"weft.dev/service": ""}), "full gRPC name"),
         (json!({"weft.dev/port": "grpc"}), "names no service"),
@@ -179,10 +179,10 @@ fn wrong_annotations_are_told_and_take_nothing_away() {
     let good = json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "grpc"});
     let before = unlabelled(&[service("cart", good, ports())], &slices).changes(&registry(&[]));
     let registered = registry(&before.put);
-    for (annotations, said) in cases {
+    for (annotations, expected) in cases {
         let wanted = unlabelled(&[service("cart", annotations.clone(), ports())], &slices);
-        let fault = wanted.faults.get("shop/cart").unwrap_or_else(|| panic!("{annotations} is taken"));
-        assert!(fault.contains(said), "{annotations}: {fault}");
+        let fault = wanted.faults.get("shop/cart").unwrap_or_else(|| panic!("{annotations} was accepted"));
+        assert!(fault.contains(expected), "{annotations}: {fault}");
         assert_eq!(wanted.changes(&registered), Changes::default());
     }
 }

@@ -57,7 +57,7 @@ fn a_pod_with_too_many_labels_is_registered_with_the_short_ones() {
     }
 }
 
-/// Runs one round of the follower with a new `Wanted`, as a new leader would, and returns the faults.
+/// Runs one reconciliation with a new `DesiredState`, as a new leader would, and returns the errors.
 fn reconcile(services: &[Arc<Service>], state: &mut State) -> Vec<String> {
     let wanted = unlabelled(services, &[]);
     let declare = |state: &mut State| {
