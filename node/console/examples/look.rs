@@ -1,6 +1,7 @@
-//! The console of a made-up cluster, to look at while its pages are worked on: `cargo run -p weft-console --example look`.
+//! Serves the console of a fake cluster, for previewing pages during development: `cargo run -p weft-console --example
+//! look`.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool of developers is no node")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a development tool, which never runs inside a node")]
 
 #[path = "../src/tests/fake/mod.rs"]
 mod fake;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 // The fake backend names these as `crate::...`.
 use weft_console::*;
 
-/// Where it listens, unless an argument says otherwise.
+/// The listen address, unless the first argument overrides it.
 const ADDRESS: &str = "127.0.0.1:7493";
 
 #[tokio::main(flavor = "current_thread")]

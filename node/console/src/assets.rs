@@ -1,4 +1,4 @@
-//! The style, the script and the icon: part of the binary, nothing is loaded from elsewhere.
+//! The stylesheet, script and icon. They are embedded in the binary, so pages load nothing from other hosts.
 
 use bytes::Bytes;
 use http::Response;
@@ -21,13 +21,13 @@ const ASSETS: [Asset; 3] = [
     Asset { name: "icon.svg", kind: "image/svg+xml", text: include_str!("assets/icon.svg") },
 ];
 
-/// Where an asset is. Another version of it is elsewhere, so a browser may keep it for ever.
+/// Returns an asset's URL. It contains a hash of the content, so browsers may cache the asset indefinitely.
 pub(crate) fn link(name: &str) -> String {
     let text = ASSETS.iter().find(|asset| asset.name == name).map_or("", |asset| asset.text);
     format!("{ROOT}/{name}?v={:x}", key_hash(text.as_bytes()))
 }
 
-/// The asset at this place.
+/// Returns the asset that `query` requests, if any.
 pub(crate) fn find(query: &Query) -> Option<Response<Body>> {
     let &[name] = query.segments().as_slice() else { return None };
     let asset = ASSETS.iter().find(|asset| asset.name == name)?;

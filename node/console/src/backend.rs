@@ -14,25 +14,25 @@ use weft_proto::v1::{self, Error, Event};
 use crate::{Sample, Scan, Scanned};
 
 /// The future result of a backend request.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
+pub type Answer/*=>BackendFuture*/<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// The body of a JSON API response.
-pub type Reply = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+pub type Reply/*=>JsonBody*/ = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// A cluster as one node sees it, with the permissions of one viewer. An empty namespace means `default`.
 pub trait Backend: Send + Sync + 'static {
     /// The viewer's identity.
-    fn visitor(&self) -> Visitor;
+    fn visitor/*=>viewer*/(&self) -> Visitor;
     /// Returns a backend with the permissions of this token.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the token is invalid or has expired.
-    fn enter(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error>;
+    fn enter/*=>authenticate*/(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error>;
     /// Checks that the viewer currently has a role.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED`.
-    fn admits(&self) -> Result<(), Error>;
+    fn admits/*=>authorize*/(&self) -> Result<(), Error>;
 
     /// Runs `work` on the client workers.
     fn spawn(&self, work: BoxFuture<'static, ()>);
@@ -115,19 +115,19 @@ pub trait Backend: Send + Sync + 'static {
 
 /// The viewer of the console.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Visitor {
+pub enum Visitor/*=>Viewer*/ {
     /// Access control is disabled.
     #[default]
-    Anybody,
+    Anybody/*=>Unrestricted*/,
     /// The viewer has not signed in.
-    Unknown,
+    Unknown/*=>Anonymous*/,
     /// The viewer has signed in as this principal.
-    Known(Arc<str>),
+    Known/*=>SignedIn*/(Arc<str>),
 }
 
 /// The size of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct Totals/*=>TopicTotals*/ {
     /// Events ever stored.
     pub stored: u64,
     /// Events that are retained.
@@ -138,7 +138,7 @@ pub struct Totals {
 
 /// A method of a gRPC service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Method {
+pub struct Method/*=>MethodInfo*/ {
     /// The name without the service, such as "Get".
     pub name: String,
     /// The full name of the request message.
@@ -146,16 +146,16 @@ pub struct Method {
     /// The full name of the response message.
     pub output: String,
     /// Whether the request is a stream.
-    pub takes_stream: bool,
+    pub takes_stream/*=>is_client_streaming*/: bool,
     /// Whether the response is a stream.
-    pub answers_stream: bool,
+    pub answers_stream/*=>is_server_streaming*/: bool,
     /// An example request with all fields, as JSON on one line.
     pub example: String,
 }
 
 /// The calls from one caller to one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Calls {
+pub struct Calls/*=>CallerCount*/ {
     /// The caller's `weft-caller` header.
     pub caller: String,
     /// The service's name.
@@ -166,20 +166,20 @@ pub struct Calls {
 
 /// A request for stored events.
 #[derive(Clone, Debug)]
-pub struct Browse<'a> {
-    /// Empty: `default`.
+pub struct Browse/*=>BrowseRequest*/<'a> {
+    /// The topic's namespace. Empty means `default`.
     pub namespace: &'a str,
     /// The topic's name.
     pub topic: &'a str,
     /// The start position.
-    pub from: From,
+    pub from: BrowseStart,
     /// Number of events per partition. Fewer are returned if they exceed the byte limit of a request.
     pub each: usize,
 }
 
 /// The position at which browsing starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum From {
+pub enum BrowseStart {
     /// All partitions, this many events before the end.
     Last(u64),
     /// All partitions, at the first event stored at or after this Unix time in milliseconds.
@@ -190,7 +190,7 @@ pub enum From {
 
 /// An event with its position.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Stored {
+pub struct Stored/*=>StoredEvent*/ {
     /// The partition's number.
     pub partition: u32,
     /// The offset in that partition.

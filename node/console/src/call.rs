@@ -1,4 +1,5 @@
-//! Calls that a form asks for: requests to the node's JSON API, and as much of their answers as a page shows.
+//! Calls a service method from the console's form through the node's JSON API, and reads as much of the response as a
+//! page shows.
 
 use std::time::Duration;
 
@@ -12,44 +13,45 @@ use tokio::time::{Instant, timeout_at};
 use crate::query::encoded;
 use crate::{Backend, Reply, show};
 
-/// Bytes of an answer that are read.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// The API keeps to the call's own time; it may take as long again to learn what the method takes.
+/// Maximum number of response bytes that are read.
+pub(crate) const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 64 << 10;
+/// Added to a call's timeout. The JSON API enforces the timeout itself, but may first need time to fetch the method's
+/// descriptors.
 const GRACE: Duration = Duration::from_secs(10);
-/// What such calls are called among those of other clients.
+/// The `weft-caller` name that identifies the console in call statistics.
 const NAME: &str = "console";
 
-/// What is called, and with what.
+/// A method to call, and its request.
 pub(crate) struct Call<'a> {
-    /// Empty: `default`.
+    /// The service's namespace. Empty means `default`.
     pub(crate) namespace: &'a str,
     pub(crate) grpc_service: &'a str,
     pub(crate) method: &'a str,
-    /// JSON; of a method that takes a stream, as many values as it is to get.
+    /// The request as JSON. For a client-streaming method, one JSON value per message.
     pub(crate) message: &'a str,
     pub(crate) timeout: Duration,
 }
 
-/// What came of it.
+/// The result of a call.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Answer {
-    /// Each as JSON with a line for each member.
+pub(crate) struct Answer/*=>CallOutcome*/ {
+    /// The response messages, each as indented JSON.
     pub(crate) messages: Vec<String>,
-    /// The code and the sentence that came in place of an answer, or after a part of it.
+    /// The error code and message, if the call failed. A streaming call can fail after some messages.
     pub(crate) failure: Option<(String, String)>,
-    /// Beyond `ANSWER_BYTES_MAX` nothing was read.
-    pub(crate) is_cut: bool,
+    /// Whether the response was truncated at `RESPONSE_BYTES_MAX`.
+    pub(crate) is_cut/*=>is_truncated*/: bool,
 }
 
-/// Makes a call, and how long that took.
-pub(crate) async fn make(backend: &dyn Backend, call: &Call<'_>) -> (Answer, Duration) {
+/// Performs a call, and returns its outcome and duration.
+pub(crate) async fn make/*=>invoke*/(backend: &dyn Backend, call: &Call<'_>) -> (Answer, Duration) {
     let began = Instant::now();
     let until = began + call.timeout + GRACE;
-    let answer = match timeout_at(until, backend.call(request(call))).await {
+    let outcome = match timeout_at(until, backend.call(request(call))).await {
         Ok(response) => read(response, until).await,
         Err(_) => failed("DEADLINE", "timed out waiting for a response"),
     };
-    (answer, began.elapsed())
+    (outcome, began.elapsed())
 }
 
 fn request(call: &Call<'_>) -> Request<Full<Bytes>> {
@@ -58,11 +60,12 @@ fn request(call: &Call<'_>) -> Request<Full<Bytes>> {
     let seconds = call.timeout.as_secs();
     let namespace = encoded(call.namespace);
     let namespace = if namespace.is_empty() { namespace } else { format!("&namespace={namespace}") };
-    let place = format!("/v1/call/{service}/{method}?timeout={seconds}s{namespace}");
-    // Answers of a stream come one by one, so that those before its end are there, whatever it is.
-    let request = Request::post(place).header(ACCEPT, "text/event-stream").header(CONTENT_TYPE, "application/json");
+    let uri = format!("/v1/call/{service}/{method}?timeout={seconds}s{namespace}");
+    // Request server-sent events, so that the messages of a streaming response are shown even if the stream fails
+    // later.
+    let request = Request::post(uri).header(ACCEPT, "text/event-stream").header(CONTENT_TYPE, "application/json");
     let request = request.header("weft-caller", NAME).body(Full::new(Bytes::from(call.message.to_owned())));
-    request.expect("what is encoded may stand in a path")
+    request.expect("percent-encoded segments form a valid URI")
 }
 
 fn failed(code: &str, why: &str) -> Answer {
@@ -99,7 +102,7 @@ async fn read(response: Response<Reply>, until: Instant) -> Answer {
     Answer { messages, failure: failure.or(end), is_cut }
 }
 
-/// The messages of a stream that are whole, and how it failed.
+/// Parses server-sent events into the complete messages and the error, if any. An incomplete last event is dropped.
 fn events(text: &str) -> (Vec<String>, Option<(String, String)>) {
     let mut messages = Vec::new();
     let mut failure = None;
@@ -108,7 +111,7 @@ fn events(text: &str) -> (Vec<String>, Option<(String, String)>) {
         let field =
             |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim_start();
         match (field("event:"), field("data:")) {
-            // What keeps the connection alive has no data.
+            // Keep-alive comments have no data.
             ("end", _) | (_, "") => {}
             ("error", data) => failure = Some(problem(data, "UNKNOWN")),
             (_, data) => messages.push(show::data(data.as_bytes()).1),
@@ -117,7 +120,7 @@ fn events(text: &str) -> (Vec<String>, Option<(String, String)>) {
     (messages, failure)
 }
 
-/// The code and the sentence of problem details. `code`: if they have none.
+/// Returns the error code and message of a problem details document. `code` is the default if it has no code.
 fn problem(json: &str, code: &str) -> (String, String) {
     let problem: Value = serde_json::from_str(json).unwrap_or_default();
     let text = |name: &str| problem[name].as_str().filter(|text| !text.is_empty());
@@ -134,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    async fn answer(status: u16, kind: &str, body: impl Into<Bytes>) -> Answer {
+    async fn answer/*=>outcome_of*/(status: u16, kind: &str, body: impl Into<Bytes>) -> Answer {
         let frames = [Ok::<_, Infallible>(Frame::data(body.into()))];
         let body: Reply = StreamBody::new(futures::stream::iter(frames)).map_err(|never| match never {}).boxed_unsync();
         let response = Response::builder().status(status).header(CONTENT_TYPE, kind).body(body).expect("a response");
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_is_a_message_or_says_why_there_is_none() {
+    async fn response_yields_message_or_error() {
         let one = answer(200, "application/json", r#"{"id":"c7"}"#).await;
         assert_eq!(one, Answer { messages: vec!["{\n  \"id\": \"c7\"\n}".into()], failure: None, is_cut: false });
         let refused = answer(404, "application/problem+json", r#"{"code":"NOT_FOUND","detail":"no such cart"}"#).await;
@@ -154,13 +157,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_is_shown_as_far_as_it_came() {
+    async fn stream_yields_complete_messages_before_error_or_limit() {
         let text = "data: 1\n\n:\n\ndata: 2\n\nevent: error\ndata: {\"code\":\"DEADLINE\",\"detail\":\"late\"}\n\n";
-        let answered = answer(200, "text/event-stream", text).await;
-        assert_eq!(answered.messages, ["1", "2"]);
-        assert_eq!(answered.failure, Some(("DEADLINE".into(), "late".into())));
+        let outcome = answer(200, "text/event-stream", text).await;
+        assert_eq!(outcome.messages, ["1", "2"]);
+        assert_eq!(outcome.failure, Some(("DEADLINE".into(), "late".into())));
         assert_eq!(answer(200, "text/event-stream", "data: 1\n\nevent: end\ndata: {}\n\n").await.failure, None);
         let long = answer(200, "text/event-stream", "data: 123\n\n".repeat(10_000)).await;
-        assert!(long.is_cut && long.messages.iter().all(|message| message == "123"), "what is cut off is no message");
+        assert!(long.is_cut && long.messages.iter().all(|message| message == "123"), "a truncated message is dropped");
     }
 }

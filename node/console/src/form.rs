@@ -38,7 +38,7 @@ impl Form {
 /// A form that was posted and rejected. The default stands for one that was not: it has no input and no error.
 #[derive(Debug, Default)]
 pub(crate) struct RejectedForm {
-    /// Tells the forms of one page apart.
+    /// Identifies the form among the forms of its page.
     pub(crate) name: String,
     pub(crate) fields: Form,
     pub(crate) message: String,

@@ -1,4 +1,4 @@
-//! Drawings of who passes something on to whom: columns of boxes with curves between them.
+//! Draws a directed graph as SVG: columns of boxes, with curves for the edges between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,26 +6,26 @@ use maud::{Markup, html};
 
 use crate::show;
 
-/// Boxes drawn in each column.
+/// Maximum number of boxes drawn in each column.
 const EACH_MAX: usize = 30;
 const WIDTH: usize = 240;
 /// Characters of a monospace label that fit into a box. The tooltip has the whole name.
 const LABEL_CHARS_MAX: usize = 27;
 const HEIGHT: usize = 30;
-/// From one column to the next, and from one row to the next.
+/// The distance between columns, and between rows.
 const STEP: (usize, usize) = (312, 44);
 const TOP: usize = 30;
 
-/// Something that passes things on: its column, and what it is called there.
-pub(crate) type Point = (usize, String);
+/// Identifies a node of the graph by its column and its name.
+pub(crate) type Point/*=>NodeKey*/ = (usize, String);
 
 struct Node {
     text: String,
-    /// Where it leads; empty: nowhere.
+    /// The link target of the box. Empty if it has none.
     link: String,
 }
 
-/// The points of each column, and who passes something on to whom.
+/// A graph whose nodes are arranged in columns, with edges from left to right.
 pub(crate) struct Graph<const COLUMNS: usize> {
     titles: [&'static str; COLUMNS],
     columns: [BTreeMap<String, Node>; COLUMNS],
@@ -33,33 +33,33 @@ pub(crate) struct Graph<const COLUMNS: usize> {
 }
 
 impl<const COLUMNS: usize> Graph<COLUMNS> {
-    /// Nothing yet, below these titles.
+    /// Creates an empty graph with these column titles.
     pub(crate) fn new(titles: [&'static str; COLUMNS]) -> Graph<COLUMNS> {
         Graph { titles, columns: std::array::from_fn(|_| BTreeMap::new()), edges: BTreeSet::new() }
     }
 
-    /// Puts a point into a column, once by its name. `link`: where it leads; empty: nowhere.
+    /// Adds a node to a column, replacing any node of the same name. `link` is empty if the node has no link.
     pub(crate) fn add(&mut self, column: usize, name: &str, text: &str, link: String) -> Point {
         self.columns[column].insert(name.to_owned(), Node { text: text.to_owned(), link });
         (column, name.to_owned())
     }
 
-    /// `from` passes something on to `to`, which is in a column to its right.
+    /// Adds an edge. `to` must be in a column to the right of `from`.
     pub(crate) fn connect(&mut self, from: Point, to: Point) {
         self.edges.insert((from, to));
     }
 
-    /// Whether nobody passes anything on.
+    /// Whether the graph has no edges.
     pub(crate) fn is_empty(&self) -> bool {
         self.edges.is_empty()
     }
 
-    /// The drawing, and how much has no room in it. `label`: what screen readers call it.
+    /// Renders the graph, with a note on how many nodes were omitted. `label` is its name for screen readers.
     pub(crate) fn draw(&self, label: &str) -> Markup {
         let rows = self.columns.iter().map(|column| column.len().min(EACH_MAX)).max().unwrap_or(0);
         let width = (COLUMNS - 1) * STEP.0 + WIDTH + 2;
         let height = TOP + rows * STEP.1;
-        let left_out: usize = self.columns.iter().map(|column| column.len().saturating_sub(EACH_MAX)).sum();
+        let omitted: usize = self.columns.iter().map(|column| column.len().saturating_sub(EACH_MAX)).sum();
         html! {
             div.scroll role="region" aria-label=(label) tabindex="0" {
                 svg.map width=(width) height=(height) viewBox=(format!("0 0 {width} {height}")) role="group" aria-label=(label) {
@@ -77,12 +77,12 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
                     }
                 }
             }
-            @if left_out > 0 { p.faint { (show::count(left_out as u64)) " more not shown. The list pages show everything." } }
+            @if omitted > 0 { p.faint { (show::count(omitted as u64)) " more not shown. The list pages show everything." } }
         }
     }
 
-    /// Where a point is drawn; `None` if it has no room.
-    fn place(&self, (column, name): &Point) -> Option<(usize, usize)> {
+    /// Returns the coordinates of a node's box, or `None` if the node is omitted because its column is full.
+    fn place/*=>position*/(&self, (column, name): &Point) -> Option<(usize, usize)> {
         let row = self.columns[*column].keys().take(EACH_MAX).position(|it| it == name)?;
         Some(at(*column, row))
     }
@@ -92,7 +92,7 @@ fn at(column: usize, row: usize) -> (usize, usize) {
     (column * STEP.0 + 1, TOP + row * STEP.1)
 }
 
-fn drawn(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
+fn drawn/*=>draw_node*/(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
     html! {
         title { (name) }
         rect x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
@@ -100,7 +100,7 @@ fn drawn(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
     }
 }
 
-/// From the right side of one box to the left side of another.
+/// Returns the SVG path from the right side of one box to the left side of another.
 fn curve(from: (usize, usize), to: (usize, usize)) -> String {
     let x1 = from.0 + WIDTH;
     let y1 = from.1 + HEIGHT / 2;

@@ -1,5 +1,5 @@
-//! Which pages may ask. A browser that reaches the console may show a page of somebody else's as well, and that page must neither
-//! change anything here nor read it.
+//! Protects the console from other websites. A browser that can reach the console may also show a foreign page, which
+//! must be able neither to read from the console nor to change anything through it.
 
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, StatusCode};
@@ -7,8 +7,10 @@ use weft_batch::{is_local, name_of};
 
 use crate::Refusal;
 
-/// Refuses a browser that was led here by a foreign name: whoever owns `evil.example` can have it resolve to 127.0.0.1, and
-/// the browser then takes the console for a part of that site (DNS rebinding). Addresses and names without a dot cannot be had.
+/// Rejects a `Host` header that is not allowed, to prevent DNS rebinding.
+///
+/// The owner of `evil.example` can make that name resolve to 127.0.0.1, and the browser then treats the console as part
+/// of that site. IP addresses and names without a dot are always allowed, because an attacker cannot register them.
 pub(crate) fn host(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusal> {
     let host = text(headers, HOST.as_str());
     let name = name_of(host);
@@ -21,7 +23,8 @@ pub(crate) fn host(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusa
     Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, message))
 }
 
-/// Refuses a form that another site's page sends. All browsers say where a POST comes from; what does not say it is none.
+/// Rejects a form posted by another site's page. All browsers send `Origin` or `Sec-Fetch-Site` with a POST, so a
+/// request with neither is rejected too.
 pub(crate) fn origin(headers: &HeaderMap) -> Result<(), Refusal> {
     let site = text(headers, "sec-fetch-site");
     let origin = text(headers, ORIGIN.as_str());
@@ -29,7 +32,7 @@ pub(crate) fn origin(headers: &HeaderMap) -> Result<(), Refusal> {
     let own = ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host));
     let is_own = match (site.is_empty(), origin.is_empty()) {
         (true, true) => false,
-        (told, silent) => (told || site == "same-origin") && (silent || own),
+        (no_site, no_origin) => (no_site || site == "same-origin") && (no_origin || own),
     };
     if is_own {
         return Ok(());
@@ -51,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_come_from_the_console_itself() {
+    fn accepts_only_same_origin_forms() {
         let cases: [(&[(&str, &str)], bool); 8] = [
             (&[("origin", "http://h:7403"), ("sec-fetch-site", "same-origin")], true),
             (&[("origin", "http://h:7403")], true),
@@ -70,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_name_is_refused_unless_it_is_configured() {
+    fn rejects_domain_name_unless_configured() {
         let names = ["127.0.0.1:7403", "[::1]:7403", "localhost:7403", "weft-0", "10.0.0.1", "Weft.Example:7403"];
         let allowed = ["weft.example".to_owned()];
         for name in names {

@@ -1,4 +1,4 @@
-//! Derives the state of a service, an instance or a consumer group from what is measured of it.
+//! Derives the state of a service, an instance or a consumer group from its measurements.
 
 use maud::Markup;
 use weft_proto::v1::{Instance, InstanceTraffic, Service, ServiceTraffic};

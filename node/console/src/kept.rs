@@ -1,4 +1,4 @@
-//! Answers that are kept for a while: a page that keeps itself up to date would else ask for them every two seconds.
+//! A short-lived cache of backend results. Without it, a live page would repeat expensive requests every two seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +8,12 @@ use tokio::time::Instant;
 
 use crate::{Backend, Visitor};
 
-/// Answers that are remembered; beyond that all are asked for again.
-const ANSWERS_MAX: usize = 100;
+/// Maximum number of cached results. At the limit, the cache is cleared.
+const ANSWERS_MAX/*=>ENTRIES_MAX*/: usize = 100;
 
-/// What was said lately, by namespace and question, to whom: not everybody may ask everything.
-pub(crate) struct Kept<T>(Mutex<BTreeMap<[String; 3], (Instant, T)>>);
+/// Recent results by principal, namespace and request. The principal is part of the key because viewers have different
+/// permissions.
+pub(crate) struct Kept/*=>ViewerCache*/<T>(Mutex<BTreeMap<[String; 3], (Instant, T)>>);
 
 impl<T> Default for Kept<T> {
     fn default() -> Kept<T> {
@@ -21,27 +22,27 @@ impl<T> Default for Kept<T> {
 }
 
 impl<T: Clone> Kept<T> {
-    /// The answer that is younger than `kept_for`, or else that of `ask`.
-    pub(crate) async fn or(
+    /// Returns the cached result if it is younger than `ttl`. Otherwise awaits `fetch` and caches its result.
+    pub(crate) async fn or/*=>get_or_fetch*/(
         &self,
         backend: &dyn Backend,
-        (namespace, question): (&str, &str),
-        kept_for: Duration,
-        ask: impl Future<Output = T>,
+        (namespace, request): (&str, &str),
+        ttl: Duration,
+        fetch: impl Future<Output = T>,
     ) -> T {
-        let who = if let Visitor::Known(name) = backend.visitor() { name.to_string() } else { String::new() };
-        let key = [who, namespace.to_owned(), question.to_owned()];
-        if let Some((at, told)) = self.0.lock().get(&key)
-            && at.elapsed() < kept_for
+        let principal = if let Visitor::Known(name) = backend.visitor() { name.to_string() } else { String::new() };
+        let key = [principal, namespace.to_owned(), request.to_owned()];
+        if let Some((at, value)) = self.0.lock().get(&key)
+            && at.elapsed() < ttl
         {
-            return told.clone();
+            return value.clone();
         }
-        let told = ask.await;
-        let mut kept = self.0.lock();
-        if kept.len() >= ANSWERS_MAX {
-            kept.clear();
+        let value = fetch.await;
+        let mut entries = self.0.lock();
+        if entries.len() >= ANSWERS_MAX {
+            entries.clear();
         }
-        kept.insert(key, (Instant::now(), told.clone()));
-        told
+        entries.insert(key, (Instant::now(), value.clone()));
+        value
     }
 }

@@ -1,5 +1,17 @@
-//! The web console. It serves the pages below `/console` from the values that a [`Backend`] provides. Every page works
-//! without JavaScript; with it, pages update themselves.
+//! The web console. It serves the pages below `/console` from the values that a [`Backend`] provides.
+//!
+//! [`Console`] is the entry point: the node's admin listener passes it each request. The crate opens no sockets or
+//! files. It reads and changes the cluster only through the [`Backend`], which applies the viewer's permissions.
+//!
+//! - `guard` rejects DNS rebinding and cross-site forms, and `sign_in` keeps the viewer's token in a cookie.
+//! - `pages` routes requests and renders HTML with `maud`, which escapes all text. `table`, `chart`, `plot`, `graph`
+//!   and `show` are its building blocks.
+//! - `history` keeps one hour of samples for charts and group states, and `health` derives states from measurements.
+//! - `live` streams a page's content as server-sent events whenever it changes.
+//!
+//! Every page works without JavaScript; with it, pages update themselves. Pages are rendered through
+//! [`Backend::spawn`], on the node's client workers, so that viewers cannot delay Raft or links. Live streams, caches,
+//! the history, searches and forms all have fixed limits.
 
 mod assets;
 mod backend;
@@ -10,7 +22,7 @@ mod graph;
 mod guard;
 mod health;
 mod history;
-mod kept;
+mod kept/*=>cache*/;
 mod live;
 pub mod measures;
 mod methods;
@@ -41,7 +53,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1::Error;
 
-pub use backend::{Answer, Backend, Browse, Calls, From, Method, Reply, Stored, Totals, Visitor};
+pub use backend::{Answer, Backend, Browse, Calls, BrowseStart, Method, Reply, Stored, Totals, Visitor};
 pub use history::{GroupProgress, GroupSample, SAMPLE_INTERVAL, Sample};
 pub use search::{EventPredicate, Scan, Scanned};
 
@@ -54,7 +66,7 @@ use pages::{Done, Page};
 use query::Query;
 use rates::Rates;
 
-/// Where the console is on its port.
+/// The path prefix of the console on the admin port.
 pub const ROOT: &str = "/console";
 
 /// The body of a response.
@@ -74,7 +86,7 @@ struct Inner {
     hosts: Vec<String>,
     rates: Rates,
     methods: Methods,
-    /// For the map: the sources of events, each with its topic.
+    /// Cache for the map page: the sources of recent events, each with its topic.
     sources: Kept<BTreeSet<(String, String)>>,
     live: Live,
     recorder: Recorder,
@@ -109,14 +121,14 @@ impl Console {
     }
 
     /// Serves a request below `/console`. Live updates end when `closing` is cancelled, and browsers then reconnect.
-    pub async fn answer<B>(&self, request: Request<B>, from: SocketAddr, closing: CancellationToken) -> Response<Body>
+    pub async fn answer/*=>respond*/<B>(&self, request: Request<B>, from: SocketAddr, closing: CancellationToken) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin,
         B::Error: std::error::Error + Send + Sync + 'static,
     {
         let (parts, body) = request.into_parts();
-        if let Err(refused) = guard::host(&parts.headers, &self.inner.hosts) {
-            return secured(refused.into_page().response(self, &Query::default()));
+        if let Err(rejection) = guard::host(&parts.headers, &self.inner.hosts) {
+            return secured(rejection.into_page().response(self, &Query::default()));
         }
         let query = Query::new(&parts.uri);
         let reads = matches!(parts.method, http::Method::GET | http::Method::HEAD);
@@ -129,7 +141,7 @@ impl Console {
             Err(_) if sign_in::Asked::at(&query).is_some() => self.clone(),
             Err(refusal) => return secured(sign_in::page(&query, &refusal.message).response(self, &query)),
         };
-        let answered = match parts.method {
+        let result = match parts.method {
             // Live streams are limited, so only authorized viewers get one.
             _ if reads && live::is_asked(&parts.headers) && console.backend.admits().is_ok() => {
                 Ok(console.inner.live.serve(console.clone(), query.clone(), closing))
@@ -138,11 +150,11 @@ impl Console {
             http::Method::POST => console.take(&parts.headers, from, &query, body).await,
             _ => Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms")),
         };
-        secured(answered.unwrap_or_else(|refused| refused.into_page().response(&console, &query)))
+        secured(result.unwrap_or_else(|rejection| rejection.into_page().response(&console, &query)))
     }
 
     /// Returns the console with the permissions of the browser's token, if it has one.
-    fn entered(&self, headers: &HeaderMap, from: SocketAddr) -> Result<Console, Error> {
+    fn entered/*=>authenticated*/(&self, headers: &HeaderMap, from: SocketAddr) -> Result<Console, Error> {
         match sign_in::token(headers).filter(|_| self.backend.visitor() != Visitor::Anybody) {
             Some(token) => Ok(Console { backend: self.backend.enter(token, from)?, ..self.clone() }),
             None => Ok(self.clone()),
@@ -150,7 +162,7 @@ impl Console {
     }
 
     /// Handles a posted form.
-    async fn take<B>(
+    async fn take/*=>handle_post*/<B>(
         &self,
         headers: &HeaderMap,
         from: SocketAddr,
@@ -191,25 +203,25 @@ impl Console {
         let at = query.clone();
         let done = self.beside(async move { pages::submit(&console, &at, form).await }).await?;
         Ok(match done {
-            Done::Next(place) => see_other(&place),
+            Done::Next(location) => see_other(&location),
             Done::Shown(page) => page.response(self, query),
         })
     }
 
     /// Runs `work` on the client workers, and cancels it when this future is dropped.
-    async fn beside<T: Send + 'static>(
+    async fn beside/*=>run_on_workers*/<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let (mut made, result) = oneshot::channel();
+        let (mut sender, result) = oneshot::channel();
         self.backend().spawn(Box::pin(async move {
             let done = tokio::select! {
                 biased;
                 done = work => done,
-                () = made.closed() => return,
+                () = sender.closed() => return,
             };
             // The browser may have disconnected.
-            let _ = made.send(done);
+            let _ = sender.send(done);
         }));
         let stopping = |_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down");
         result.await.map_err(stopping)?
@@ -238,7 +250,7 @@ impl Console {
 
 /// Why a request was rejected, worded for the viewer.
 #[derive(Debug)]
-struct Refusal {
+struct Refusal/*=>PageError*/ {
     status: StatusCode,
     message: String,
 }
@@ -274,7 +286,8 @@ fn see_other(to: &str) -> Response<Body> {
     response
 }
 
-/// What a browser may do with a page: load the console's own style and script, send forms back to it, and nothing else.
+/// The content security policy. A page may load the console's own style, script and images, connect and post forms to
+/// the console, and do nothing else.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 

@@ -1,5 +1,5 @@
-//! Pages that keep themselves up to date. Each is its own stream of server-sent events, for whoever accepts that: its content
-//! again and again, as often as it changes.
+//! Live updates of pages. A request that accepts server-sent events receives the page's content again whenever it
+//! changes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,15 +21,16 @@ use tokio_util::sync::CancellationToken;
 use crate::query::Query;
 use crate::{Body, Console, Refusal};
 
-/// Pages that are kept up to date at once. Each has a connection of those that probes and metrics need, too.
+/// Maximum number of concurrent live pages. Each holds one of the admin port's connections, which probes and metric
+/// scrapes need too.
 const STREAMS_MAX: usize = 16;
-/// Between two looks.
-const EVERY: Duration = Duration::from_secs(2);
+/// Interval at which a live page is rendered again.
+const EVERY/*=>REFRESH_INTERVAL*/: Duration = Duration::from_secs(2);
 const KIND: &str = "text/event-stream";
 
-/// What limits and counts the streams.
-pub(crate) struct Live {
-    places: Arc<Semaphore>,
+/// Limits and counts the live streams.
+pub(crate) struct Live/*=>LiveStreams*/ {
+    places/*=>permits*/: Arc<Semaphore>,
     open: Gauge,
     refused: Counter,
 }
@@ -40,7 +41,7 @@ impl Default for Live {
     }
 }
 
-/// A stream's place among those that may be open.
+/// One of the `STREAMS_MAX` slots. Dropping it releases the slot.
 struct StreamPermit {
     open: Gauge,
     _permit: OwnedSemaphorePermit,
@@ -52,8 +53,8 @@ impl Drop for StreamPermit {
     }
 }
 
-/// Whether a browser wants a page's changes.
-pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
+/// Whether a request accepts server-sent events, that is, subscribes to a page's live updates.
+pub(crate) fn is_asked/*=>is_requested*/(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(KIND.as_bytes()))
 }
 
@@ -71,7 +72,7 @@ impl Live {
         );
     }
 
-    /// Sends the content of a page whenever it has changed, until the reader goes or `closing` is cancelled.
+    /// Streams a page's content whenever it changes, until the client disconnects or `closing` is cancelled.
     pub(crate) fn serve(&self, console: Console, query: Query, closing: CancellationToken) -> Response<Body> {
         let Ok(permit) = self.places.clone().try_acquire_owned() else {
             self.refused.inc();
@@ -80,8 +81,8 @@ impl Live {
             return Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message).into_page().response(&console, &query);
         };
         self.open.inc();
-        let place = StreamPermit { open: self.open.clone(), _permit: permit };
-        let mut response = Response::new(StreamBody::new(changes(console, query, closing, place)).boxed_unsync());
+        let slot = StreamPermit { open: self.open.clone(), _permit: permit };
+        let mut response = Response::new(StreamBody::new(changes(console, query, closing, slot)).boxed_unsync());
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(KIND));
         response
     }
@@ -91,9 +92,9 @@ fn changes(
     console: Console,
     query: Query,
     closing: CancellationToken,
-    place: StreamPermit,
+    slot: StreamPermit,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send {
-    stream::unfold((String::new(), place), move |(last, place)| {
+    stream::unfold((String::new(), slot), move |(last, slot)| {
         let console = console.clone();
         let query = query.clone();
         let closing = closing.clone();
@@ -104,14 +105,14 @@ fn changes(
                 () = tokio::time::sleep(EVERY) => {}
             }
             let content = console.page(&query).await.content().into_string();
-            // A comment is as good as a ping: it finds out whether anybody reads.
+            // If nothing changed, send a comment as a keep-alive. The write detects a client that has disconnected.
             let event = if content == last { ":\n\n".to_owned() } else { event(&content) };
-            Some((Ok(Frame::data(event.into())), (content, place)))
+            Some((Ok(Frame::data(event.into())), (content, slot)))
         }
     })
 }
 
-/// Text as an event. A carriage return would end a line, too.
+/// Encodes text as one server-sent event. Carriage returns are normalized, because they also end a line in that format.
 fn event(text: &str) -> String {
     let lines = text.replace("\r\n", "\n").replace('\r', "\n");
     lines.split('\n').fold(String::with_capacity(text.len() + 64), |event, line| event + "data: " + line + "\n") + "\n"

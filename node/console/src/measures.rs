@@ -1,24 +1,25 @@
-//! What the node measures, read from its own metrics page.
+//! Parses the node's own `/metrics` page.
 
-/// One value with its labels.
+/// One sample of a metric, with its labels.
 #[derive(Debug, PartialEq)]
-pub struct Measure<'a> {
-    /// Its name on the page.
+pub struct Measure/*=>MetricSample*/<'a> {
+    /// The metric's name, including a suffix such as `_total`.
     pub name: &'a str,
     labels: &'a str,
-    /// What it is now.
+    /// The current value.
     pub value: f64,
 }
 
 impl<'a> Measure<'a> {
-    /// A label's value. Those of Weft hold nothing that is escaped: names, services, codes.
+    /// Returns a label's value, or an empty string. Escapes are not handled, because Weft's label values are only names
+    /// and codes.
     pub fn label(&self, name: &str) -> &'a str {
         let found = self.labels.split(',').find_map(|label| label.strip_prefix(name)?.strip_prefix("=\""));
         found.and_then(|value| value.strip_suffix('"')).unwrap_or_default()
     }
 }
 
-/// The values of a page in the OpenMetrics format.
+/// Parses the samples of a page in the OpenMetrics format.
 pub fn read(page: &str) -> impl Iterator<Item = Measure<'_>> {
     page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let (series, value) = line.rsplit_once(' ')?;
@@ -27,7 +28,7 @@ pub fn read(page: &str) -> impl Iterator<Item = Measure<'_>> {
     })
 }
 
-/// The first value of this name.
+/// Returns the value of the first sample with this name.
 pub fn value(page: &str, name: &str) -> Option<f64> {
     read(page).find(|measure| measure.name == name).map(|measure| measure.value)
 }

@@ -1,5 +1,5 @@
-//! What services say of their methods, for a while: a page that keeps itself up to date would else ask them every two seconds, also
-//! those that do not tell.
+//! Caches the method lists of services, including failures to get one. Without it, a live page would send a reflection
+//! request every two seconds.
 
 use std::time::Duration;
 
@@ -8,26 +8,26 @@ use tokio::time::timeout;
 use crate::kept::Kept;
 use crate::{Backend, Method};
 
-const KEPT_FOR: Duration = Duration::from_secs(10);
-/// A page does not wait longer.
+const KEPT_FOR/*=>CACHE_TTL*/: Duration = Duration::from_secs(10);
+/// How long a page waits for a service's methods.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The methods of a service, or why they are not known.
-type Told = Result<Vec<Method>, String>;
+/// The methods of a service, or the reason why they are unavailable.
+type Told/*=>MethodsResult*/ = Result<Vec<Method>, String>;
 
-/// What was said lately.
+/// Recently fetched method lists.
 #[derive(Default)]
-pub(crate) struct Methods(Kept<Told>);
+pub(crate) struct Methods/*=>MethodCache*/(Kept<Told>);
 
 impl Methods {
-    /// The methods of a gRPC service.
+    /// Returns the methods of a gRPC service.
     pub(crate) async fn of(&self, backend: &dyn Backend, namespace: &str, grpc_service: &str) -> Told {
-        let ask = async {
+        let fetch = async {
             match timeout(TIMEOUT, backend.methods(namespace, grpc_service)).await {
-                Ok(told) => told.map_err(|error| error.message),
+                Ok(result) => result.map_err(|error| error.message),
                 Err(_) => Err(format!("{grpc_service} did not list its methods within {TIMEOUT:?}")),
             }
         };
-        self.0.or(backend, (namespace, grpc_service), KEPT_FOR, ask).await
+        self.0.or(backend, (namespace, grpc_service), KEPT_FOR, fetch).await
     }
 }

@@ -1,12 +1,12 @@
-//! Plots, drawn here: a browser needs no script for them.
+//! Plots rendered as SVG on the server, so that they need no script.
 
 use maud::{Markup, html};
 
-/// From one bar of a histogram to the next.
+/// The distance between two bars of a histogram.
 const BAR: usize = 48;
 const HEIGHT: f64 = 120.0;
 
-/// A bar as long as its share of the greatest.
+/// Draws a bar whose length is proportional to `value / greatest`.
 pub(crate) fn share(value: f64, greatest: f64) -> Markup {
     let width = if greatest > 0.0 { (value / greatest * 100.0).clamp(0.0, 100.0) } else { 0.0 };
     html! {
@@ -17,7 +17,7 @@ pub(crate) fn share(value: f64, greatest: f64) -> Markup {
     }
 }
 
-/// A histogram: the upper end of each class, and how many are in it.
+/// Draws a histogram from the upper bound and the count of each bucket.
 pub(crate) fn histogram(title: &str, classes: &[(String, f64)]) -> Markup {
     let greatest = classes.iter().map(|(_, count)| *count).fold(0.0, f64::max).max(1.0);
     let width = classes.len() * BAR;
@@ -35,14 +35,14 @@ pub(crate) fn histogram(title: &str, classes: &[(String, f64)]) -> Markup {
     }
 }
 
-/// A mean time that is measured, beside what was predicted.
+/// A measured mean time and its prediction.
 pub(crate) struct Pair {
     pub(crate) name: &'static str,
     pub(crate) measured: f64,
     pub(crate) predicted: Option<f64>,
 }
 
-/// Measured and predicted values as bars below each other. `shown`: a value in its unit.
+/// Draws each measured value as a bar above its prediction. `shown` formats a value with its unit.
 pub(crate) fn pairs(title: &str, pairs: &[Pair], shown: fn(f64) -> String) -> Markup {
     let all = pairs.iter().flat_map(|pair| [pair.measured, pair.predicted.unwrap_or_default()]);
     let greatest = all.fold(f64::MIN_POSITIVE, f64::max);
@@ -63,7 +63,8 @@ pub(crate) fn pairs(title: &str, pairs: &[Pair], shown: fn(f64) -> String) -> Ma
     }
 }
 
-/// Bars with their values over them and a line at `limit`. What is far beyond the smallest, or beyond the limit, is cut off at the top.
+/// Draws labelled bars, and a line at `limit`. Bars far higher than both the smallest bar and the limit are clipped at
+/// the top.
 pub(crate) fn bars(title: &str, bars: &[(String, f64)], limit: Option<f64>, shown: fn(f64) -> String) -> Markup {
     let smallest = bars.iter().map(|(_, value)| *value).fold(f64::INFINITY, f64::min);
     let greatest = bars.iter().map(|(_, value)| *value).fold(0.0, f64::max);
@@ -74,7 +75,8 @@ pub(crate) fn bars(title: &str, bars: &[(String, f64)], limit: Option<f64>, show
     html! {
         svg.histogram width=(width) height="160" role="img" aria-label=(title) {
             @for (at, (name, value)) in bars.iter().enumerate() {
-                @let (height, is_over) = (height(*value), limit.is_some_and(|limit| *value > limit));
+                @let height = height(*value);
+                @let is_over = limit.is_some_and(|limit| *value > limit);
                 rect.fill.weak[is_over] x=(at * BAR + 4) y=(format!("{:.1}", floor - height)) width=(BAR - 8) height=(format!("{height:.1}")) {}
                 text x=(at * BAR + BAR / 2) y=(format!("{:.1}", floor - height - 4.0)) text-anchor="middle" { (shown(*value)) }
                 text x=(at * BAR + BAR / 2) y="154" text-anchor="middle" { (name) }

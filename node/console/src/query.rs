@@ -92,13 +92,13 @@ fn joined(path: &str, params: &[(&str, &str)]) -> String {
     format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(params).finish())
 }
 
-/// A segment of a path, in which a plus is a plus, unlike in a query.
+/// Percent-decodes a path segment. Unlike in a query string, a plus does not stand for a space.
 fn decoded(segment: &str) -> String {
     let plain = segment.replace('+', "%2B").replace('=', "%3D").replace('&', "%26");
     form_urlencoded::parse(plain.as_bytes()).next().map_or_else(String::new, |(name, _)| name.into_owned())
 }
 
-/// A segment of a path, or a value of a query.
+/// Percent-encodes a path segment or a query value.
 pub(crate) fn encoded(segment: &str) -> String {
     form_urlencoded::byte_serialize(segment.as_bytes()).collect::<String>().replace('+', "%20")
 }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_lead_where_they_say() {
+    fn links_round_trip_segments_and_keep_namespace() {
         let at = Query::new(&"/console/topics/a%2Fb%20c+d/?sort=-lag&namespace=eu&page=2".parse().unwrap());
         assert_eq!(at.segments(), ["topics", "a/b c+d"]);
         assert_eq!((at.namespace(), at.number("page"), at.get("none")), ("eu", Some(2), ""));

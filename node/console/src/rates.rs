@@ -1,4 +1,5 @@
-//! How fast counters grow. Nothing is measured while nobody looks: each look at a page is a sample.
+//! Computes the rates of counters. Each rendering of a page takes a sample, so nothing is measured while no page is
+//! open.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,11 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Counters that are known; beyond that the rates of all begin anew.
+/// Maximum number of tracked counters. At the limit, all samples are discarded.
 const COUNTERS_MAX: usize = 4_096;
-/// Between two samples, at least: a shorter time says little.
+/// Minimum time between two samples. A shorter span gives an imprecise rate.
 const SPAN_MIN: Duration = Duration::from_millis(1_500);
-/// What is older says nothing of now.
+/// Maximum age of the older sample. A longer span would not reflect the current rate.
 const SPAN_MAX: Duration = Duration::from_secs(60);
 
 type Sample = (Instant, f64);
@@ -22,7 +23,8 @@ pub(crate) struct Rates {
 }
 
 impl Rates {
-    /// The rate of a counter for each second; `None` if it was not looked at lately.
+    /// Records a sample, and returns the counter's rate per second. Returns `None` if there is no suitable earlier
+    /// sample.
     pub(crate) fn of(&self, counter: String, value: f64, now: Instant) -> Option<f64> {
         let mut counters = self.counters.lock();
         if counters.len() >= COUNTERS_MAX && !counters.contains_key(&counter) {
@@ -31,10 +33,11 @@ impl Rates {
         let sample = (now, value);
         let (older, newer) = counters.entry(counter).or_insert((sample, sample));
         if now - newer.0 >= SPAN_MIN {
-            (*older, *newer) = (*newer, sample);
+            *older = *newer;
+            *newer = sample;
         }
         let span = now - older.0;
-        // A counter that falls belongs to another owner, or to a topic that was made anew.
+        // A counter can fall after a change of leader, or when its topic is recreated.
         let grows = value >= older.1 && (SPAN_MIN..=SPAN_MAX).contains(&span);
         grows.then(|| (value - older.1) / span.as_secs_f64())
     }
@@ -45,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_of_the_time_since_the_last_looks() {
+    fn rate_spans_time_since_recent_samples() {
         let rates = Rates::default();
         let start = Instant::now();
         let look = |at: u64, value: f64| rates.of("a".into(), value, start + Duration::from_millis(at));

@@ -28,7 +28,7 @@ pub type EventPredicate<'a> = &'a (dyn Fn(&Event) -> bool + Sync);
 
 /// A request to read one chunk of a partition.
 #[derive(Clone)]
-pub struct Scan<'a> {
+pub struct Scan/*=>ScanRequest*/<'a> {
     pub namespace: &'a str,
     pub topic: &'a str,
     pub partition: u32,
@@ -36,9 +36,9 @@ pub struct Scan<'a> {
     pub predicate: EventPredicate<'a>,
 }
 
-/// The result of a [`Scan`].
+/// The result of a [`ScanRequest`].
 #[derive(Debug, Default)]
-pub struct Scanned {
+pub struct Scanned/*=>ScanResult*/ {
     /// The matching events, by offset.
     pub matches: Vec<Stored>,
     /// Bytes that were read.
@@ -94,7 +94,7 @@ impl PartitionSearch {
     }
 }
 
-/// What to search for, and where.
+/// A search's criteria, and its progress in each partition.
 pub(crate) struct Search<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) topic: &'a str,
@@ -105,7 +105,8 @@ pub(crate) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns at most one page of matches, newest first. Afterwards, `partitions` tells where to continue.
+    /// Returns at most one page of matches, newest first. Afterwards, `partitions` holds the positions at which to
+    /// continue.
     ///
     /// # Errors
     /// Fails if the topic may not be read, or a partition's owner does not respond.
@@ -116,7 +117,8 @@ impl Search<'_> {
         loop {
             let searched: u64 = self.partitions.iter().map(PartitionSearch::searched).sum();
             let is_spent = searched >= EVENTS_MAX || bytes >= BYTES_MAX || Instant::now() >= deadline;
-            // A search must get somewhere, or continuing it would repeat it. Three rounds shrink a first chunk to one event.
+            // A search must make progress, or continuing it would repeat it. Three rounds shrink a first chunk to one
+            // event.
             if searched > 0 && is_spent {
                 break;
             }

@@ -1,4 +1,4 @@
-//! Values as a person reads them. All text goes through `maud`, which escapes it.
+//! Formats values for display. All text goes through `maud`, which escapes it.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
-/// What stands for a value that is not known.
+/// The placeholder for an unknown value.
 pub(crate) const UNKNOWN: &str = "–";
 
 /// The severity of a state, worst first.
@@ -19,7 +19,7 @@ pub(crate) enum State {
     Quiet,
 }
 
-/// A word for a state.
+/// Renders a state's label, styled by its severity.
 pub(crate) fn state(state: State, word: &str) -> Markup {
     let class = match state {
         State::Good => "state good",
@@ -36,7 +36,7 @@ pub(crate) fn count(count: u64) -> String {
     let mut shown = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.chars().enumerate() {
         if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            // Thin, and never at the end of a line.
+            // A narrow no-break space.
             shown.push('\u{202f}');
         }
         shown.push(digit);
@@ -44,13 +44,13 @@ pub(crate) fn count(count: u64) -> String {
     shown
 }
 
-/// So many of something, in words.
+/// Formats a count followed by a noun, in the plural unless the count is 1.
 pub(crate) fn counted(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{} {one}{plural}", count(number))
 }
 
-/// Bytes in the unit that suits them.
+/// Formats a byte count in a suitable unit.
 pub(crate) fn bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut unit = "B";
@@ -58,12 +58,13 @@ pub(crate) fn bytes(bytes: u64) -> String {
         if value < 1024.0 {
             break;
         }
-        (value, unit) = (value / 1024.0, next);
+        value /= 1024.0;
+        unit = next;
     }
     if unit == "B" || value >= 100.0 { format!("{value:.0} {unit}") } else { format!("{value:.1} {unit}") }
 }
 
-/// So many for each second.
+/// Formats a rate per second.
 pub(crate) fn rate(rate: Option<f64>) -> String {
     match rate {
         None => UNKNOWN.into(),
@@ -85,7 +86,7 @@ pub(crate) fn sentence(message: &str) -> String {
     first.chain(letters).chain(['.']).collect()
 }
 
-/// Seconds in the unit that suits them.
+/// Formats seconds in a suitable unit.
 pub(crate) fn seconds(seconds: f64) -> String {
     match seconds {
         _ if seconds < 0.001 => format!("{:.0} µs", seconds * 1e6),
@@ -102,7 +103,7 @@ pub(crate) fn time(ms: i64) -> Markup {
     html! { time datetime=(exact) { (exact.replace('T', " ").trim_end_matches('Z')) } }
 }
 
-/// How long ago something was, or how far ahead it is, with the exact time behind it.
+/// Renders a time relative to `now_ms`, with the exact time as a tooltip.
 pub(crate) fn ago(ms: i64, now_ms: i64) -> Markup {
     let span = (now_ms - ms) / 1_000;
     let seconds = span.unsigned_abs();
@@ -118,17 +119,17 @@ pub(crate) fn ago(ms: i64, now_ms: i64) -> Markup {
 }
 
 fn stamp(ms: i64) -> String {
-    // What is further away than any calendar goes is an event's mistake, and no reason to fail.
+    // An event can carry any time, but formatting fails beyond the year 9999.
     let ms = ms.clamp(0, 253_402_300_799_999).unsigned_abs();
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// Bytes of an event on one line, at most so many letters.
+/// Formats bytes as one line of at most `letters_max` characters, or as their size if they are not UTF-8.
 pub(crate) fn line(bytes: &[u8], letters_max: usize) -> String {
     let cut = &bytes[..bytes.len().min(letters_max * 4)];
     let text = match std::str::from_utf8(cut) {
         Ok(text) => text.to_owned(),
-        // The cut may have gone through a letter.
+        // The cut may have split a multi-byte character.
         Err(error) if cut.len() < bytes.len() && error.error_len().is_none() => {
             String::from_utf8_lossy(&cut[..error.valid_up_to()]).into_owned()
         }
@@ -141,7 +142,7 @@ pub(crate) fn line(bytes: &[u8], letters_max: usize) -> String {
     shown
 }
 
-/// What the bytes of an event are, and how they look: JSON with its lines, text, or base64.
+/// Detects the kind of an event's data, and returns it with the text to display: indented JSON, plain text or base64.
 pub(crate) fn data(bytes: &[u8]) -> (&'static str, String) {
     match std::str::from_utf8(bytes) {
         Ok(text) if serde_json::from_str::<IgnoredAny>(text).is_ok() => ("JSON", indented(text)),
@@ -150,7 +151,7 @@ pub(crate) fn data(bytes: &[u8]) -> (&'static str, String) {
     }
 }
 
-/// JSON with a line for each member. Its order and its numbers stay as they were published.
+/// Indents JSON with one member per line. Member order and number literals stay as they were published.
 fn indented(json: &str) -> String {
     let mut shown = String::with_capacity(json.len() * 2);
     let mut depth = 0_usize;

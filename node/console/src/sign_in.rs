@@ -1,4 +1,4 @@
-//! Who looks: signed in with a token, which the browser keeps in a cookie for as long as it is open.
+//! Sign-in with a token, which the browser keeps in a session cookie.
 
 use std::net::SocketAddr;
 
@@ -13,20 +13,21 @@ use crate::pages::Page;
 use crate::query::Query;
 use crate::{Body, Console, ROOT, Refusal, Visitor};
 
-/// The cookie that holds the token. Other ports of this machine get it as well, if they are asked for pages below `/console`.
+/// The cookie that holds the token. Cookies are not scoped by port, so other ports of this host also receive it for
+/// paths below `/console`.
 const NAME: &str = "weft-token";
-/// Where the form is, and where it is sent.
+/// The path segments of the sign-in and sign-out forms.
 const IN: &str = "sign-in";
 const OUT: &str = "sign-out";
 
-/// What a form of this module asks for.
-pub(crate) enum Asked {
-    In,
-    Out,
+/// The action of a sign-in or sign-out request.
+pub(crate) enum Asked/*=>SessionAction*/ {
+    In/*=>SignIn*/,
+    Out/*=>SignOut*/,
 }
 
 impl Asked {
-    /// `None`: it is a form of another page.
+    /// Returns `None` if the request is for another page.
     pub(crate) fn at(query: &Query) -> Option<Asked> {
         match query.segments().as_slice() {
             [IN] => Some(Asked::In),
@@ -36,24 +37,25 @@ impl Asked {
     }
 }
 
-/// The token that a browser has kept.
+/// Returns the token in the request's cookie.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     let lines = headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
     let cookies = lines.flat_map(|line| line.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
     cookies.filter(|(name, _)| *name == NAME).map(|(_, token)| token).find(|token| !token.is_empty())
 }
 
-/// What a person gets who may not look: the form, if another token may help.
-pub(crate) fn refused(refusal: Error, query: &Query, visitor: &Visitor) -> Page {
+/// Returns the page for a viewer who was denied access: the sign-in form if another token could help, or else an error
+/// page.
+pub(crate) fn refused/*=>access_denied*/(refusal: Error, query: &Query, visitor: &Visitor) -> Page {
     match (refusal.code(), visitor) {
-        // There was nothing to refuse yet.
+        // The viewer has not presented a token yet, so there is no error to show.
         (ErrorCode::Unauthenticated, Visitor::Unknown) => page(query, ""),
         (ErrorCode::Unauthenticated | ErrorCode::PermissionDenied, _) => page(query, &refusal.message),
         _ => Refusal::from(refusal).into_page(),
     }
 }
 
-/// The form. `why`: what was wrong with the last token.
+/// Returns the sign-in page. `why` is the reason why the last token was rejected, or empty.
 pub(crate) fn page(query: &Query, why: &str) -> Page {
     // After signing in, the viewer continues to the page that they requested.
     form_page(&if Asked::at(query).is_some() { ROOT.to_owned() } else { query.with(&[]) }, why)
@@ -74,8 +76,8 @@ fn form_page(next: &str, why: &str) -> Page {
     Page::of_status(StatusCode::UNAUTHORIZED, "Sign in", body)
 }
 
-/// Who has signed in, and how to undo that; for the frame of each page.
-pub(crate) fn sign(visitor: &Visitor) -> Markup {
+/// Renders the account area of the page frame: a sign-in link, or the viewer's name and a sign-out button.
+pub(crate) fn sign/*=>account_controls*/(visitor: &Visitor) -> Markup {
     html! {
         @match visitor {
             Visitor::Anybody => {},
@@ -90,11 +92,11 @@ pub(crate) fn sign(visitor: &Visitor) -> Markup {
     }
 }
 
-/// Takes a token, if it opens anything.
+/// Handles the sign-in form. Sets the cookie if the token is valid and has a role, or else shows the form again.
 ///
 /// # Errors
-/// Nobody needs one here.
-pub(crate) fn enter(
+/// Fails if access control is not enforced.
+pub(crate) fn enter/*=>handle_sign_in*/(
     console: &Console,
     headers: &HeaderMap,
     from: SocketAddr,
@@ -110,7 +112,7 @@ pub(crate) fn enter(
     let next = next(form.get("next"));
     let rejected = |why: &str| form_page(&next, why).response(console, &Query::default());
     let entered = console.backend().enter(token, from).and_then(|entered| entered.admits());
-    // What opens something is a token, and those have no characters that end a cookie.
+    // `cookie` rejects characters that could end the cookie's value. Valid tokens never contain them.
     let cookie = cookie(token, "", headers);
     match (entered, cookie) {
         (Ok(()), Some(cookie)) => Ok(go_on(&next, cookie)),
@@ -119,16 +121,17 @@ pub(crate) fn enter(
     }
 }
 
-/// Has the browser forget the token. It is good for others until it is revoked.
-pub(crate) fn leave(headers: &HeaderMap) -> Response<Body> {
-    let cookie = cookie("", "; Max-Age=0", headers).expect("it has no text from outside");
+/// Deletes the cookie. The token itself stays valid until it is revoked.
+pub(crate) fn leave/*=>handle_sign_out*/(headers: &HeaderMap) -> Response<Body> {
+    let cookie = cookie("", "; Max-Age=0", headers).expect("an empty token is a valid cookie");
     go_on(ROOT, cookie)
 }
 
-/// No script reads it, no other site's page sends it, and it goes through TLS alone if it came so.
+/// Builds the `Set-Cookie` value. Scripts cannot read the cookie, other sites cannot send it, and it is `Secure` if the
+/// form was posted over TLS. Returns `None` if the token has characters that are unsafe in a cookie.
 fn cookie(token: &str, more: &str, headers: &HeaderMap) -> Option<HeaderValue> {
     let is_plain = token.bytes().all(|at| at.is_ascii_alphanumeric() || b"_-.=".contains(&at));
-    // Browsers say with each form where it is from, also where a proxy in front of this port has the certificate.
+    // The `Origin` header reveals TLS even if a proxy in front of this port terminates it.
     let is_within_tls = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if is_within_tls { "; Secure" } else { "" };
     let text = format!("{NAME}={token}; Path={ROOT}; HttpOnly; SameSite=Strict{secure}{more}");
@@ -137,17 +140,18 @@ fn cookie(token: &str, more: &str, headers: &HeaderMap) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// A place of the console, whatever the form says.
+/// Returns the redirect target after sign-in. Anything other than a path of the console becomes its root, to prevent
+/// open redirects.
 fn next(wanted: &str) -> String {
-    let place = wanted.parse::<Uri>().ok().filter(|uri| uri.authority().is_none() && Console::is_for(uri.path()));
-    let place = place.filter(|_| wanted.bytes().all(|at| at.is_ascii_graphic()));
-    place.map_or_else(|| ROOT.to_owned(), |place| place.to_string())
+    let target = wanted.parse::<Uri>().ok().filter(|uri| uri.authority().is_none() && Console::is_for(uri.path()));
+    let target = target.filter(|_| wanted.bytes().all(|at| at.is_ascii_graphic()));
+    target.map_or_else(|| ROOT.to_owned(), |target| target.to_string())
 }
 
-fn go_on(to: &str, cookie: HeaderValue) -> Response<Body> {
+fn go_on/*=>redirect_with_cookie*/(to: &str, cookie: HeaderValue) -> Response<Body> {
     let mut response = Response::new(Full::default().boxed_unsync());
     *response.status_mut() = StatusCode::SEE_OTHER;
-    let to = HeaderValue::try_from(to).expect("places of the console are ASCII");
+    let to = HeaderValue::try_from(to).expect("paths of the console are ASCII");
     response.headers_mut().extend([(LOCATION, to), (SET_COOKIE, cookie)]);
     response
 }
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn who_signs_in_stays_in_the_console() {
+    fn sign_in_redirects_only_within_console() {
         assert_eq!(next("/console/topics?namespace=eu"), "/console/topics?namespace=eu");
         for foreign in ["", "//evil.example/console", "https://evil.example/console", "/consoles", "/console/\r\nx: y"]
         {

@@ -7,13 +7,13 @@ use maud::{Markup, html};
 use crate::query::Query;
 use crate::show;
 
-/// Rows of a page.
+/// Maximum number of rows on a page.
 pub(crate) const ROWS_MAX: usize = 50;
 
 /// A cell with more characters wraps, so that long names do not push columns out of view.
 const UNWRAPPED_CHARS_MAX: usize = 16;
 
-/// What a column is sorted by.
+/// A row's sort key in one column.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
 pub(crate) enum Key {
     Number(f64),
@@ -56,7 +56,7 @@ impl<'a, T> Table<'a, T> {
         self.column(title, false, Some(Box::new(move |row| Key::Text(key(row).to_lowercase()))), Box::new(cell))
     }
 
-    /// A column of numbers; `None` is not known.
+    /// A column of numbers. `None` is shown as unknown.
     pub(crate) fn number(
         self,
         title: &'static str,
@@ -73,7 +73,7 @@ impl<'a, T> Table<'a, T> {
         self.number(title, move |row| value(row).map(|value| value as f64), |value| show::count(value as u64))
     }
 
-    /// A column that is not sorted by.
+    /// A column that cannot be sorted.
     pub(crate) fn plain(self, title: &'static str, cell: impl Fn(&T) -> Markup + 'a) -> Table<'a, T> {
         self.column(title, false, None, Box::new(cell))
     }
@@ -100,16 +100,16 @@ impl<'a, T> Table<'a, T> {
     }
 
     fn sort(&self, query: &Query, rows: &mut [T]) {
-        let (name, falls) = asked(query);
+        let (name, is_descending) = asked(query);
         let column = self.columns.iter().find(|column| column.title == name);
         let Some(key) = column.and_then(|column| column.key.as_ref()) else { return };
-        rows.sort_by(|one, other| {
-            let order = key(one).partial_cmp(&key(other)).unwrap_or(Ordering::Equal);
-            if falls { order.reverse() } else { order }
+        rows.sort_by(|a, b| {
+            let order = key(a).partial_cmp(&key(b)).unwrap_or(Ordering::Equal);
+            if is_descending { order.reverse() } else { order }
         });
     }
 
-    /// The table of all these rows, or of a page of them.
+    /// Sorts the rows and renders the requested page.
     pub(crate) fn render(&self, query: &Query, rows: Vec<T>) -> Markup {
         self.render_selected(query, self.select(query, rows))
     }
@@ -120,7 +120,7 @@ impl<'a, T> Table<'a, T> {
         self.render_selected(query, Selection { rows, page: 1, total })
     }
 
-    /// The table of rows that were selected before, by these columns or by others.
+    /// Renders a page of rows that was already selected, possibly by a table with other columns.
     pub(crate) fn render_selected(&self, query: &Query, mut selection: Selection<T>) -> Markup {
         self.sort(query, &mut selection.rows);
         html! {
@@ -144,11 +144,11 @@ impl<'a, T> Table<'a, T> {
     }
 
     fn head(&self, query: &Query, column: &Column<'_, T>) -> Markup {
-        let (name, falls) = asked(query);
+        let (name, is_descending) = asked(query);
         let is_sorted = column.key.is_some() && name == column.title;
-        let order = if falls { "descending" } else { "ascending" };
+        let order = if is_descending { "descending" } else { "ascending" };
         // Numbers are sorted in descending order first.
-        let next = if is_sorted { !falls } else { column.is_number };
+        let next = if is_sorted { !is_descending } else { column.is_number };
         let by = format!("{}{}", if next { "-" } else { "" }, column.title);
         html! {
             th.n[column.is_number] scope="col" aria-sort=[is_sorted.then_some(order)] {
@@ -166,7 +166,7 @@ fn text_length(markup: &Markup) -> usize {
 }
 
 /// Returns the title of the sort column, and whether the order is descending.
-fn asked(query: &Query) -> (&str, bool) {
+fn asked/*=>requested_sort*/(query: &Query) -> (&str, bool) {
     let by = query.get("sort");
     by.strip_prefix('-').map_or((by, false), |name| (name, true))
 }

@@ -1,4 +1,4 @@
-//! What browsers get, and what they cannot do.
+//! Tests of the console's pages, forms and access checks, against a fake backend.
 
 mod diagnosis;
 mod fake;
@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Full};
 use super::*;
 use fake::{Fake, HOSTILE, TOKEN};
 
-/// Every page that there is without a cluster of its own, and a word that it has when there is something to show.
+/// The paths of all pages, each with text that it must contain if the cluster has data.
 const PAGES: [(&str, &str); 38] = [
     ("", "The disk of weft-3 is full"),
     ("", "7.0 GiB"),
@@ -53,10 +53,10 @@ const PAGES: [(&str, &str); 38] = [
     ("/topics/orders", "/console/why?about=orders%2F3"),
 ];
 
-/// Where browsers are.
+/// The browser's address.
 const FROM: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 5_000);
 
-struct Got {
+struct Got/*=>TestResponse*/ {
     status: StatusCode,
     headers: HeaderMap,
     body: String,
@@ -82,12 +82,12 @@ async fn post(fake: &Arc<Fake>, path: &str, form: &str) -> Got {
     send(fake, request.header("origin", "http://127.0.0.1:7403").header("sec-fetch-site", "same-origin"), form).await
 }
 
-fn used(is_empty: bool) -> Arc<Fake> {
+fn used/*=>fake_cluster*/(is_empty: bool) -> Arc<Fake> {
     Arc::new(Fake::new(is_empty))
 }
 
 #[tokio::test]
-async fn every_page_shows_what_there_is() {
+async fn every_page_renders_its_data_with_security_headers() {
     for (path, word) in PAGES {
         let got = get(&used(false), path).await;
         assert_eq!(got.status, StatusCode::OK, "{path}: {}", got.body);
@@ -103,7 +103,7 @@ async fn every_page_shows_what_there_is() {
 }
 
 #[tokio::test]
-async fn pages_of_a_new_cluster_say_what_to_do() {
+async fn empty_pages_suggest_next_command() {
     for (path, command) in [
         ("/topics", "weft topic create"),
         ("/topics/orders", "weft publish orders"),
@@ -128,7 +128,7 @@ async fn pages_of_a_new_cluster_say_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_topic_whose_events_may_not_be_read_is_not_said_to_be_empty() {
+async fn unreadable_topic_is_not_shown_as_empty() {
     let got = get(&used(false), "/topics/payments").await;
     assert_eq!(got.status, StatusCode::OK);
     assert!(got.body.contains("There is no role that allows it."), "{}", got.body);
@@ -138,8 +138,8 @@ async fn a_topic_whose_events_may_not_be_read_is_not_said_to_be_empty() {
 #[tokio::test(start_paused = true)]
 async fn the_map_reads_events_once_in_a_minute() {
     let fake = used(false);
-    let (console, query) =
-        (Console::new(fake.clone(), Vec::new()), Query::new(&http::Uri::from_static("/console/map")));
+    let console = Console::new(fake.clone(), Vec::new());
+    let query = Query::new(&http::Uri::from_static("/console/map"));
     for (after_s, reads) in [(0, true), (59, false), (2, true)] {
         tokio::time::advance(std::time::Duration::from_secs(after_s)).await;
         console.page(&query).await;
@@ -148,7 +148,7 @@ async fn the_map_reads_events_once_in_a_minute() {
 }
 
 #[tokio::test]
-async fn what_events_hold_is_text() {
+async fn escapes_event_content() {
     for path in ["/topics/orders/events/1/1200", "/topics/orders", "/groups/orders/billing", "/map"] {
         let got = get(&used(false), path).await;
         assert!(!got.body.contains(HOSTILE), "{path}");
@@ -157,8 +157,8 @@ async fn what_events_hold_is_text() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_has_a_page_that_says_so() {
-    for (path, what) in [
+async fn missing_objects_and_invalid_parameters_get_error_pages() {
+    for (path, expected) in [
         ("/topics/none", "There is no topic default/none"),
         ("/groups/orders/none", "There is no group none"),
         ("/services/none", "There is no service default/none"),
@@ -170,7 +170,7 @@ async fn what_is_not_there_has_a_page_that_says_so() {
     ] {
         let got = get(&used(false), path).await;
         assert_eq!(got.status, StatusCode::NOT_FOUND, "{path}");
-        assert!(got.body.contains(what) && got.body.contains("<h1>Not Found</h1>"), "{path}: {}", got.body);
+        assert!(got.body.contains(expected) && got.body.contains("<h1>Not Found</h1>"), "{path}: {}", got.body);
     }
     for wrong in [
         "topics/orders/events?offset=7",
@@ -185,7 +185,7 @@ async fn what_is_not_there_has_a_page_that_says_so() {
 }
 
 #[tokio::test]
-async fn forms_change_things_and_lead_on() {
+async fn forms_apply_change_and_redirect() {
     for (path, form, change, next) in [
         (
             "/topics/orders/publish",
@@ -210,16 +210,16 @@ async fn forms_change_things_and_lead_on() {
 async fn parked_events_are_retried_or_dropped() {
     let listed = get(&used(false), "/groups/orders/billing").await.body;
     assert!(listed.contains("value=\"3/1001/0/1\"") && listed.contains("value=\"3/1002/0/2\""), "{listed}");
-    for (what, changes) in [
+    for (action, changes) in [
         ("retry", &["retry_parked orders billing 0/1 0/2"][..]),
         ("drop", &["skip orders.billing.parked billing 0/1 0/2"][..]),
     ] {
         let fake = used(false);
-        let form = format!("event=3/1001/0/1&event=3%2F1002%2F0%2F2&do={what}");
+        let form = format!("event=3/1001/0/1&event=3%2F1002%2F0%2F2&do={action}");
         let got = post(&fake, "/groups/orders/billing/parked", &form).await;
-        let next = format!("/console/groups/orders/billing?settled=2&as={what}");
-        assert_eq!(got.headers[header::LOCATION], next, "{what}: {}", got.body);
-        assert_eq!(*fake.changes.lock(), changes, "{what}");
+        let next = format!("/console/groups/orders/billing?settled=2&as={action}");
+        assert_eq!(got.headers[header::LOCATION], next, "{action}: {}", got.body);
+        assert_eq!(*fake.changes.lock(), changes, "{action}");
     }
     for wrong in ["do=retry", "event=1/2&do=drop"] {
         let fake = used(false);
@@ -233,15 +233,15 @@ async fn parked_events_are_retried_or_dropped() {
 }
 
 #[tokio::test]
-async fn a_form_calls_a_method_and_shows_what_came_of_it() {
+async fn call_form_invokes_method_and_shows_outcome() {
     let fake = used(false);
     let get = "/services/shop.Cart/call/shop.Cart/Get?namespace=eu";
     let got = post(&fake, get, "timeout=5&message=%7B%22id%22%3A%0D%0A%22c7%22%7D").await;
     assert_eq!(got.status, StatusCode::OK, "{}", got.body);
     assert_eq!(*fake.changes.lock(), ["/v1/call/shop.Cart/Get?timeout=5s&namespace=eu {\"id\":\n\"c7\"}"]);
-    assert!(got.body.contains("&quot;c7&quot;}</textarea>"), "what was sent is there to be changed: {}", got.body);
+    assert!(got.body.contains("&quot;c7&quot;}</textarea>"), "the form keeps the request: {}", got.body);
     assert!(got.body.contains("&quot;note&quot;: &quot;&lt;script&gt;") && !got.body.contains(HOSTILE), "{}", got.body);
-    assert!(!got.body.contains("data-live"), "a page that is asked for again would have lost the answer");
+    assert!(!got.body.contains("data-live"), "a live update would discard the response");
 
     let refused = post(&fake, get, "timeout=5&message=none").await.body;
     assert!(refused.contains("NOT_FOUND") && refused.contains("no cart &lt;script&gt;"), "{refused}");
@@ -256,14 +256,14 @@ async fn a_form_calls_a_method_and_shows_what_came_of_it() {
 }
 
 #[tokio::test]
-async fn methods_that_are_not_told_of_are_called_otherwise() {
+async fn suggests_cli_call_for_service_without_reflection() {
     let fake = used(false);
     let got = get(&fake, "/services/shop.Audit").await.body;
     assert!(got.contains("there is no gRPC reflection") && got.contains("--proto"), "{got}");
 }
 
 #[tokio::test]
-async fn other_sites_change_nothing() {
+async fn rejects_cross_site_posts() {
     let fake = used(false);
     for path in ["/console/topics/orders/publish", "/console/services/shop.Cart/call/shop.Cart/Get"] {
         let request = || Request::post(path);
@@ -280,7 +280,7 @@ async fn other_sites_change_nothing() {
 }
 
 #[tokio::test]
-async fn whoever_signs_in_sees_what_the_token_may() {
+async fn sign_in_grants_permissions_of_token() {
     let mut fake = Fake::new(false);
     fake.visitor = Visitor::Unknown;
     let fake = Arc::new(fake);
@@ -330,7 +330,7 @@ async fn whoever_signs_in_sees_what_the_token_may() {
 }
 
 #[tokio::test]
-async fn a_form_that_is_too_large_is_refused() {
+async fn rejects_form_over_limit() {
     let fake = used(false);
     let got = post(&fake, "/topics/orders/publish", &format!("data={}", "x".repeat(300 << 10))).await;
     assert_eq!(got.status, StatusCode::PAYLOAD_TOO_LARGE);
@@ -338,7 +338,7 @@ async fn a_form_that_is_too_large_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_page_sends_its_changes_to_whoever_follows_it() {
+async fn live_page_streams_changes_up_to_stream_limit() {
     let console = Console::new(used(false), Vec::new());
     let follow = |closing: &CancellationToken| {
         let request = Request::get("/console/topics").header("accept", "text/event-stream");
@@ -362,15 +362,15 @@ async fn a_page_sends_its_changes_to_whoever_follows_it() {
     };
     assert_eq!((open.len(), refused), (16, StatusCode::SERVICE_UNAVAILABLE));
     open.pop();
-    assert_eq!(follow(&CancellationToken::new()).await.status(), StatusCode::OK, "there is room again");
+    assert_eq!(follow(&CancellationToken::new()).await.status(), StatusCode::OK, "a slot is free again");
 }
 
 #[tokio::test]
-async fn nobody_follows_a_page_who_may_not_see_it() {
+async fn live_updates_require_authorization() {
     let mut fake = Fake::new(false);
     fake.visitor = Visitor::Unknown;
     let request = Request::get("/console/topics").header("accept", "text/event-stream").header("host", "127.0.0.1");
     let request = request.body(Full::<Bytes>::default()).unwrap();
-    let answer = Console::new(Arc::new(fake), Vec::new()).answer(request, FROM, CancellationToken::new()).await;
-    assert_eq!(answer.status(), StatusCode::UNAUTHORIZED);
+    let response = Console::new(Arc::new(fake), Vec::new()).answer(request, FROM, CancellationToken::new()).await;
+    assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
 }

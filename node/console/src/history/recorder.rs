@@ -1,4 +1,4 @@
-//! Takes the samples of the history, whether or not anybody has the console open.
+//! Takes the samples of the history, even while no console page is open.
 
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;

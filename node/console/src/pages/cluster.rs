@@ -108,7 +108,7 @@ fn disk(member: &Member) -> Markup {
     if member.disk_full { state(State::Bad, "full") } else { plain("ok") }
 }
 
-/// What this node's links measure.
+/// The metrics of one of this node's links.
 #[derive(Default)]
 struct Link {
     peer: String,

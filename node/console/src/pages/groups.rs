@@ -14,7 +14,7 @@ use crate::table::Table;
 use crate::{Console, Refusal, show};
 
 /// Number of topics that are described concurrently.
-const ASKED_MAX: usize = 8;
+const ASKED_MAX/*=>CONCURRENT_DESCRIBES*/: usize = 8;
 
 /// A group with the values that the owners of its topic report.
 struct Row {
@@ -53,17 +53,18 @@ impl GroupStatus {
     }
 }
 
-/// These topics as their owners describe them, by name; without those that are gone.
-pub(super) async fn described(
+/// Returns the descriptions of these topics, by name. Topics that cannot be described, such as deleted ones, are
+/// omitted.
+pub(super) async fn described/*=>describe_topics*/(
     console: &Console,
     query: &Query,
     topics: BTreeSet<String>,
 ) -> BTreeMap<String, TopicDescription> {
-    let ask = |topic: String| async move {
+    let fetch = |topic: String| async move {
         let described = console.backend().topic(query.namespace(), &topic).await.ok()?;
         Some((topic, described))
     };
-    stream::iter(topics).map(ask).buffer_unordered(ASKED_MAX).filter_map(|found| async { found }).collect().await
+    stream::iter(topics).map(fetch).buffer_unordered(ASKED_MAX).filter_map(|found| async { found }).collect().await
 }
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {

@@ -1,4 +1,4 @@
-//! Handlers: the services that events of groups are pushed to, and how they do.
+//! The list of handlers: the services that groups push their events to, and their states.
 
 use maud::{Markup, html};
 use weft_proto::v1::{Handler, HandlerState};

@@ -1,4 +1,5 @@
-//! What publishes where and who takes it: sources and schedules, topics, groups and the services that handle their events. And who calls which service.
+//! The map page: the event flow from sources and schedules through topics and groups to handlers, and the calls between
+//! services.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,16 +12,18 @@ use super::{Page, empty, to};
 use crate::graph::Graph;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Browse, Calls, Console, From, Refusal, show};
+use crate::{Browse, Calls, Console, BrowseStart, Refusal, show};
 
-/// Topics whose newest events are looked at for their sources, and those at once.
+/// Maximum number of topics whose latest events are read to find their sources.
 const TOPICS_MAX: usize = 30;
-const ASKED_MAX: usize = 8;
-/// The newest events of each partition that are looked at.
+/// Number of topics that are read concurrently.
+const ASKED_MAX/*=>CONCURRENT_READS*/: usize = 8;
+/// Number of latest events that are read from each partition.
 const NEWEST_MAX: usize = 10;
-/// Reading them costs much, so their sources are kept, unless the topics are others.
-const KEPT_FOR: Duration = Duration::from_secs(60);
-/// What begins the sources that Weft itself gives to events.
+/// How long the sources are cached, because reading events is expensive. A change in the list of topics bypasses the
+/// cache.
+const KEPT_FOR/*=>CACHE_TTL*/: Duration = Duration::from_secs(60);
+/// The prefix of the sources that Weft itself sets on events.
 const OWN_SOURCE: &str = "weft:";
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
@@ -49,24 +52,24 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     Ok(Page::new("Map", body))
 }
 
-/// The sources that the newest events name, each with the topic. Without topics that may not be read.
+/// Returns the sources of the latest events, each with its topic. Topics that the viewer may not read are omitted.
 async fn sources(console: &Console, query: &Query) -> Result<BTreeSet<(String, String)>, Refusal> {
     let topics = console.backend().topics(query.namespace()).await?;
     let names: Vec<String> = topics.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
-    let ask = |topic: String| async move {
-        let from = From::Last(NEWEST_MAX as u64);
+    let fetch = |topic: String| async move {
+        let from = BrowseStart::Last(NEWEST_MAX as u64);
         let browse = Browse { namespace: query.namespace(), topic: &topic, from, each: NEWEST_MAX };
         let newest = console.backend().browse(browse).await.unwrap_or_default();
         let named = newest.into_iter().map(|stored| stored.event.source);
         let others = named.filter(|source| !source.is_empty() && !source.starts_with(OWN_SOURCE));
         others.map(|source| (source, topic.clone())).collect::<Vec<_>>()
     };
-    let question = names.join(" ");
-    let read = async { stream::iter(names).map(ask).buffer_unordered(ASKED_MAX).concat().await.into_iter().collect() };
-    Ok(console.inner.sources.or(console.backend(), (query.namespace(), &question), KEPT_FOR, read).await)
+    let cache_key = names.join(" ");
+    let read = async { stream::iter(names).map(fetch).buffer_unordered(ASKED_MAX).concat().await.into_iter().collect() };
+    Ok(console.inner.sources.or(console.backend(), (query.namespace(), &cache_key), KEPT_FOR, read).await)
 }
 
-/// Where the name of a client leads: to the service that has it, or nowhere.
+/// Returns the link to the service that has a client's name, or an empty string if there is none.
 fn service_link(query: &Query, services: &[Service], name: &str) -> String {
     let known = services.iter().any(|service| service.name == name);
     if known { query.link(&["services", name]) } else { String::new() }
@@ -83,11 +86,11 @@ fn events(query: &Query, groups: &[Group], schedules: &[Schedule]) -> Graph<4> {
         let topic = graph.add(1, &group.topic, &group.topic, query.link(&["topics", &group.topic]));
         let name = format!("{}/{}", group.topic, group.name);
         let link = query.link(&["groups", &group.topic, &group.name]);
-        let taker = graph.add(2, &name, &group.name, link);
-        graph.connect(topic, taker.clone());
+        let group_node = graph.add(2, &name, &group.name, link);
+        graph.connect(topic, group_node.clone());
         if let Some((service, link)) = super::handler(query, &group.handler) {
             let handler = graph.add(3, service, service, link);
-            graph.connect(taker, handler);
+            graph.connect(group_node, handler);
         }
     }
     graph
@@ -115,7 +118,7 @@ fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
     }
 }
 
-/// Who has called whom how often.
+/// Renders the table of call counts and rates by caller and service.
 pub(super) fn callers(console: &Console, query: &Query, calls: Vec<Calls>) -> Markup {
     let rate = |it: &Calls| {
         let counter = format!("caller {}/{}/{}", query.namespace(), it.service, it.caller);

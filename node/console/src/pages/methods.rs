@@ -14,15 +14,15 @@ use crate::show::{State, state};
 use crate::table::Table;
 use crate::{Console, Method, Refusal, show};
 
-/// gRPC services of one registered service whose methods are listed.
+/// Maximum number of gRPC services, within one registered service, whose methods are listed.
 const SERVICES_MAX: usize = 10;
 /// Default and maximum timeout of a call, in seconds.
 const TIMEOUT_S: u64 = 10;
 const TIMEOUT_S_MAX: u64 = 60;
 
-/// Where a call is made: the registered service, the gRPC service and the method.
+/// The target of a call: the registered service, the gRPC service and the method.
 #[derive(Clone, Copy)]
-pub(super) struct At<'a> {
+pub(super) struct At/*=>MethodPath*/<'a> {
     pub(super) service: &'a str,
     pub(super) grpc_service: &'a str,
     pub(super) method: &'a str,
@@ -41,8 +41,8 @@ pub(super) async fn list(console: &Console, query: &Query, service: &Service) ->
         }
     }
     let link = |(name, method): &(String, Method)| {
-        let place = query.link(&["services", &service.name, "call", name, &method.name]);
-        html! { a href=(place) { (name) "/" (method.name) } }
+        let url = query.link(&["services", &service.name, "call", name, &method.name]);
+        html! { a href=(url) { (name) "/" (method.name) } }
     };
     html! {
         @if !rows.is_empty() {
@@ -63,7 +63,7 @@ fn message(name: &str, is_stream: bool) -> Markup {
     html! { @if is_stream { "stream of " } (name) }
 }
 
-/// The form of a method, filled in with its fields.
+/// Returns the page with a method's form, prefilled with an example request.
 pub(super) async fn page(console: &Console, query: &Query, at: At<'_>) -> Result<Page, Refusal> {
     let method = find(console, query, at).await?;
     let (_, message) = show::data(method.example.as_bytes());
@@ -74,9 +74,9 @@ pub(super) async fn page(console: &Console, query: &Query, at: At<'_>) -> Result
 }
 
 async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Refusal> {
-    let told = console.inner.methods.of(console.backend(), query.namespace(), at.grpc_service).await;
+    let result = console.inner.methods.of(console.backend(), query.namespace(), at.grpc_service).await;
     let methods =
-        told.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot load the method: {why}")))?;
+        result.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot load the method: {why}")))?;
     let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("{} has no method {}", at.grpc_service, at.method));
     methods.into_iter().find(|method| method.name == at.method).ok_or_else(missing)
 }
@@ -84,21 +84,21 @@ async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Re
 /// Makes the call, and returns the page with the form and the response.
 pub(super) async fn call(console: &Console, query: &Query, at: At<'_>, sent: &Form) -> Result<Page, Refusal> {
     let seconds = sent.get("timeout").trim().parse().ok().filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds));
-    let wrong = || {
+    let invalid = || {
         let message = format!("Invalid timeout {:?}: enter 1 to {TIMEOUT_S_MAX} seconds", sent.get("timeout"));
         Refusal::new(StatusCode::BAD_REQUEST, message)
     };
-    let seconds = seconds.ok_or_else(wrong)?;
+    let seconds = seconds.ok_or_else(invalid)?;
     let message = sent.get("message").replace("\r\n", "\n");
     let namespace = query.namespace();
     let timeout = Duration::from_secs(seconds);
     let call = Call { namespace, grpc_service: at.grpc_service, method: at.method, message: &message, timeout };
-    let (answer, took) = make(console.backend(), &call).await;
+    let (outcome, took) = make(console.backend(), &call).await;
     // The form works without the method's description.
     let method = find(console, query, at).await.ok();
     let body = html! {
         (form(query, at, method.as_ref(), &message, &seconds.to_string()))
-        (answered(&answer, took))
+        (answered(&outcome, took))
     };
     Ok(framed(query, at, body))
 }
@@ -110,7 +110,7 @@ fn framed(query: &Query, at: At<'_>, body: Markup) -> Page {
 }
 
 fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, seconds: &str) -> Markup {
-    let place = query.link(&["services", at.service, "call", at.grpc_service, at.method]) + "#answer";
+    let url = query.link(&["services", at.service, "call", at.grpc_service, at.method]) + "#answer";
     html! {
         @if let Some(method) = method {
             p {
@@ -119,7 +119,7 @@ fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, secon
                 @if method.takes_stream { " To send several messages, enter them one after another." }
             }
         }
-        form.grid method="post" action=(place) {
+        form.grid method="post" action=(url) {
             label.all { "Message, as JSON" textarea.tall name="message" spellcheck="false" { "\n" (message) } }
             label { "Timeout (seconds)" input type="number" name="timeout" min="1" max=(TIMEOUT_S_MAX) required value=(seconds); }
             div.all { button { "Call" } }
@@ -128,19 +128,19 @@ fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, secon
     }
 }
 
-fn answered(answer: &Answer, took: Duration) -> Markup {
+fn answered/*=>render_outcome*/(outcome: &Answer, took: Duration) -> Markup {
     let took = show::seconds(took.as_secs_f64());
     html! {
         h2 #answer { "Response" }
-        @match &answer.failure {
+        @match &outcome.failure {
             None => p { (state(State::Good, "OK")) " after " (took) },
             Some((code, why)) => {
                 p { (state(State::Bad, code)) " after " (took) }
                 p { (plain(why)) }
             }
         }
-        @for message in &answer.messages { pre tabindex="0" { (message) } }
-        @if answer.messages.is_empty() && answer.failure.is_none() { p { "The response has no messages." } }
-        @if answer.is_cut { p.faint { "Only the first " (show::bytes(ANSWER_BYTES_MAX as u64)) " are shown." } }
+        @for message in &outcome.messages { pre tabindex="0" { (message) } }
+        @if outcome.messages.is_empty() && outcome.failure.is_none() { p { "The response has no messages." } }
+        @if outcome.is_cut { p.faint { "Only the first " (show::bytes(ANSWER_BYTES_MAX as u64)) " are shown." } }
     }
 }

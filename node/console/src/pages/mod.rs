@@ -28,7 +28,7 @@ use weft_proto::v1::Error;
 use crate::form::Form;
 use crate::query::Query;
 use crate::show::State;
-use crate::{Body, Console, Refusal, assets, html as answer, show, sign_in};
+use crate::{Body, Console, Refusal, assets, html as html_response, show, sign_in};
 
 /// The sections, in the order of their links.
 const SECTIONS: [(&str, &str); 10] = [
@@ -44,13 +44,13 @@ const SECTIONS: [(&str, &str); 10] = [
     ("why", "Why"),
 ];
 
-/// A page before it has its frame.
+/// A page's content, without the frame that all pages share.
 pub(crate) struct Page {
     status: StatusCode,
     /// The heading, which is also the browser's title.
     title: String,
-    /// Links to the pages above it.
-    above: Vec<(String, String)>,
+    /// The breadcrumbs: the title and link of each parent page.
+    above/*=>breadcrumbs*/: Vec<(String, String)>,
     body: Markup,
     /// Whether the page receives live updates.
     live: bool,
@@ -67,17 +67,17 @@ impl Page {
     }
 
     /// Adds a breadcrumb.
-    fn below(mut self, title: impl Into<String>, link: String) -> Page {
+    fn below/*=>with_breadcrumb*/(mut self, title: impl Into<String>, link: String) -> Page {
         self.above.push((title.into(), link));
         self
     }
 
     /// Disables live updates.
-    fn still(self) -> Page {
+    fn still/*=>without_updates*/(self) -> Page {
         Page { live: false, ..self }
     }
 
-    /// The markup inside the frame.
+    /// Renders the markup inside the frame, which is also the content of a live update.
     pub(crate) fn content(&self) -> Markup {
         html! {
             @if !self.above.is_empty() {
@@ -88,7 +88,7 @@ impl Page {
         }
     }
 
-    /// The whole page.
+    /// Renders the whole page with its frame.
     pub(crate) fn response(self, console: &Console, query: &Query) -> Response<Body> {
         let segments = query.segments();
         let here = segments.first().copied().unwrap_or_default();
@@ -118,7 +118,7 @@ impl Page {
                 }
             }
         };
-        answer(self.status, markup)
+        html_response(self.status, markup)
     }
 }
 
@@ -158,11 +158,11 @@ async fn route(console: &Console, query: &Query) -> Result<Page, Refusal> {
 }
 
 /// The response to a posted form.
-pub(crate) enum Done {
+pub(crate) enum Done/*=>FormOutcome*/ {
     /// A redirect.
-    Next(String),
+    Next/*=>Redirect*/(String),
     /// A page that has no URL of its own.
-    Shown(Page),
+    Shown/*=>Render*/(Page),
 }
 
 /// Performs a form's action. If the form could not be read or is rejected, returns its page with the error.
@@ -202,13 +202,14 @@ fn no_page() -> Refusal {
 }
 
 /// A page that shows only an error.
-pub(crate) fn refused(status: StatusCode, message: &str) -> Page {
+pub(crate) fn refused/*=>error_page*/(status: StatusCode, message: &str) -> Page {
     let body = html! {
         p { (message) "." }
         p { a href=(crate::ROOT) { "Go to the cluster overview" } }
     };
     let page = Page { status, ..Page::new(status.canonical_reason().unwrap_or("Error"), body) };
-    // A node that is starting or an owner that is failing over will respond soon, and the page then appears by itself.
+    // A starting node or a shard in failover will respond soon, so keep live updates on: they then replace the error
+    // with the page.
     if status == StatusCode::SERVICE_UNAVAILABLE { page } else { page.still() }
 }
 
@@ -221,7 +222,7 @@ impl From<Error> for Refusal {
     }
 }
 
-/// Names and values beside each other.
+/// Renders a row of labelled values.
 fn facts(facts: &[(&str, Markup)]) -> Markup {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
 }
@@ -237,27 +238,27 @@ fn problem_note(state: State, text: &str) -> Markup {
 }
 
 /// Shows the command that creates the first item of an empty list.
-fn empty(what: &str, command: &str) -> Markup {
-    html! { p { (what) } pre { (command) } }
+fn empty(text: &str, command: &str) -> Markup {
+    html! { p { (text) } pre { (command) } }
 }
 
 /// The form that filters a list.
-fn search(query: &Query, what: &str) -> Markup {
+fn search(query: &Query, text: &str) -> Markup {
     html! {
         form.search method="get" role="search" {
-            label { (what) input type="search" name="q" value=(query.get("q")); }
+            label { (text) input type="search" name="q" value=(query.get("q")); }
             label { "Namespace" input name="namespace" value=(query.namespace()) placeholder="default"; }
             button.second { "Show" }
         }
     }
 }
 
-/// Whether a name is one of those searched for.
+/// Whether a name matches the list's filter, ignoring case.
 fn matches(query: &Query, name: &str) -> bool {
     name.to_lowercase().contains(&query.get("q").trim().to_lowercase())
 }
 
-/// A form's one button, which sends a value.
+/// A submit button that sends `name=value`.
 fn button(class: Option<&str>, name: &str, value: &str, text: &str) -> Markup {
     html! { button type="submit" class=[class] name=(name) value=(value) { (text) } }
 }
@@ -274,7 +275,7 @@ fn handler<'a>(query: &Query, written: &'a str) -> Option<(&'a str, String)> {
 }
 
 /// Returns the link to a service, or an empty string for a webhook.
-fn service_place(query: &Query, service: &str) -> String {
+fn service_place/*=>service_url*/(query: &Query, service: &str) -> String {
     if is_webhook(service) { String::new() } else { query.link(&["services", service]) }
 }
 
@@ -283,12 +284,12 @@ fn linked(link: &str, text: &str) -> Markup {
     html! { @if link.is_empty() { (text) } @else { a href=(link) { (text) } } }
 }
 
-/// A handler as it is written, with a link to its service.
+/// Renders a handler's target, linked to its service.
 fn handler_link(query: &Query, written: &str) -> Markup {
     linked(&handler(query, written).unwrap_or_default().1, written)
 }
 
-/// Bytes as a value of a table.
+/// Formats a byte count for a table column.
 fn size(value: f64) -> String {
     show::bytes(value as u64)
 }
@@ -298,7 +299,7 @@ fn offset(value: f64) -> String {
     format!("{value:.0}")
 }
 
-/// Nothing.
+/// Returns empty markup.
 fn nothing() -> Markup {
     PreEscaped(String::new())
 }

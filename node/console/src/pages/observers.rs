@@ -1,4 +1,4 @@
-//! Observers: who sees events as they come, without a group.
+//! The list of observers: ephemeral subscribers, which receive events without a group.
 
 use maud::{Markup, html};
 use weft_proto::v1::{Observer, Topic};
@@ -12,7 +12,7 @@ use crate::{Console, Refusal, show};
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
     let mut topics = console.backend().topics(query.namespace()).await?;
     topics.retain(|topic| matches(query, &topic.name));
-    // Their owners know who observes; they are asked about one page of topics.
+    // Only the shard leaders know the observers, so they are queried for one page of topics at a time.
     let selected = Table::new("Topics")
         .text("topic", |topic: &Topic| topic.name.clone(), |_| super::nothing())
         .select(query, topics);

@@ -1,5 +1,5 @@
-//! A group's parked events (dead letters) that have not been retried or dropped. As with `weft group parked`, a group of the
-//! same name on the dead-letter topic acks those that have.
+//! A group's parked events (dead letters) that have not been retried or dropped. As with `weft group parked`, a group
+//! of the same name on the dead-letter topic acks the resolved ones.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,21 @@ use weft_cluster::shard::parked;
 use weft_proto::v1::{GroupCursor, OffsetRange, SettleEventsRequest, Settlement};
 
 use super::button;
-use crate::backend::{Browse, From, Stored};
+use crate::backend::{Browse, BrowseStart, Stored};
 use crate::form::Form;
 use crate::query::Query;
 use crate::{Console, Refusal, show};
 
-/// Events that are listed; there may be more behind them.
+/// Maximum number of parked events in the list. More may exist.
 const LISTED_MAX: usize = 100;
-/// Partitions that are looked at.
+/// Maximum number of dead-letter partitions that are read.
 const PARTITIONS_MAX: usize = 64;
 
 /// A parked event.
 pub(super) struct Parked {
     /// Partition and offset in the group's topic.
     origin: (u32, u64),
-    /// The event, where it is now.
+    /// The event's copy in the dead-letter topic.
     stored: Stored,
 }
 
@@ -32,7 +32,7 @@ impl Parked {
         self.stored.event.headers.get(name).map_or("", String::as_str)
     }
 
-    /// All four numbers, as the form sends them.
+    /// Returns the checkbox value: the partition and offset of the original, then of the copy.
     fn name(&self) -> String {
         format!("{}/{}/{}/{}", self.origin.0, self.origin.1, self.stored.partition, self.stored.offset)
     }
@@ -59,7 +59,7 @@ pub(super) async fn list(
     let dealt_with = |partition: u32| done.get(&partition).map_or(0, |cursor| cursor.acked_below);
     let offsets = holding.map(|it| (it.partition, it.start_offset().max(dealt_with(it.partition)))).collect();
     let browse =
-        Browse { namespace: query.namespace(), topic: dead_letters, from: From::Offsets(offsets), each: LISTED_MAX };
+        Browse { namespace: query.namespace(), topic: dead_letters, from: BrowseStart::Offsets(offsets), each: LISTED_MAX };
     let found = backend.browse(browse).await?;
     let waits = |stored: &Stored| !done.get(&stored.partition).is_some_and(|cursor| is_acked(cursor, stored.offset));
     let mut listed: Vec<Parked> =
@@ -83,7 +83,7 @@ fn is_acked(cursor: &GroupCursor, offset: u64) -> bool {
     offset < cursor.acked_below || cursor.acked.iter().any(|range| (range.first..=range.last).contains(&offset))
 }
 
-/// Several groups may share a dead-letter topic.
+/// Returns the dead letter if it belongs to this topic and group. Several groups may share a dead-letter topic.
 fn of_group(stored: Stored, topic: &str, group: &str) -> Option<Parked> {
     let parked = Parked { origin: (0, 0), stored };
     let is_its = (parked.header(parked::TOPIC), parked.header(parked::GROUP)) == (topic, group);
@@ -91,7 +91,7 @@ fn of_group(stored: Stored, topic: &str, group: &str) -> Option<Parked> {
     is_its.then_some(Parked { origin, ..parked })
 }
 
-/// The list, with what can be done about it.
+/// Renders the list, with buttons to retry or drop the selected events.
 pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: Result<Vec<Parked>, Refusal>) -> Markup {
     let sent = query.rejected_form("parked");
     let parked = match parked {
@@ -175,8 +175,8 @@ pub(super) async fn settle(
         console.backend().settle(request(&dead_letters, Settlement::Skip)).await?;
     }
     let count = chosen.len().to_string();
-    let what = if retry { "retry" } else { "drop" };
-    Ok(query.link_with(&["groups", topic, group], &[("settled", &count), ("as", what)]))
+    let action = if retry { "retry" } else { "drop" };
+    Ok(query.link_with(&["groups", topic, group], &[("settled", &count), ("as", action)]))
 }
 
 fn numbers(name: &str) -> Option<[u64; 4]> {
@@ -185,7 +185,7 @@ fn numbers(name: &str) -> Option<[u64; 4]> {
 }
 
 fn range(partition: u64, offset: u64) -> OffsetRange {
-    // No topic has such a partition, and the owner says so.
+    // No topic has partition `u32::MAX`, so an oversized number makes the request fail.
     let partition = u32::try_from(partition).unwrap_or(u32::MAX);
     OffsetRange { partition, first: offset, last: offset, ..OffsetRange::default() }
 }

@@ -16,9 +16,9 @@ const LISTED_MAX: usize = 20;
 /// Something that needs an operator's attention.
 pub(super) struct Problem {
     state: State,
-    /// What kind of thing has the problem.
+    /// The kind of object that has the problem.
     kind: &'static str,
-    /// Its name and the link to its page. Empty for the cluster.
+    /// The object's name and the link to its page. Both are empty for the cluster.
     name: String,
     link: String,
     text: String,
@@ -57,7 +57,7 @@ pub(super) fn of_services(services: &[Service], report: &TrafficReport) -> Vec<P
     services.iter().filter_map(problem).collect()
 }
 
-/// Describes what is wrong with a service, in sentences.
+/// Describes a service's problems, one sentence each.
 pub(super) fn service_problems(service: &Service, traffic: Option<&ServiceTraffic>) -> Vec<String> {
     let unhealthy = service.instances.saturating_sub(service.instances_healthy);
     let instances = show::counted(service.instances.into(), "instance");
@@ -86,7 +86,7 @@ pub(super) fn of_groups(history: &History) -> Vec<Problem> {
     problems
 }
 
-/// Describes what is wrong with a group, if anything.
+/// Describes a group's problem, if it has one.
 pub(super) fn group_problem(state: GroupState, lag: u64, has_handler: bool) -> Option<String> {
     let lag = show::counted(lag, "event");
     let absent = if has_handler { "Its handler is not receiving events" } else { "No consumers are connected" };

@@ -1,4 +1,4 @@
-//! Schedules: what they publish and when, and whether they are paused.
+//! The pages of schedules: their events, timing and state.
 
 use http::StatusCode;
 use maud::{Markup, html};
@@ -12,7 +12,7 @@ use crate::show::{State, state};
 use crate::table::Table;
 use crate::{Console, Refusal, show};
 
-fn asked(query: &Query, name: &str) -> ScheduleRequest {
+fn asked/*=>schedule_request*/(query: &Query, name: &str) -> ScheduleRequest {
     ScheduleRequest { name: name.to_owned(), namespace: query.namespace().to_owned() }
 }
 
@@ -53,7 +53,7 @@ fn when(schedule: &Schedule) -> String {
     }
 }
 
-/// One schedule.
+/// Returns the page of one schedule.
 pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
     let described = console.backend().schedule(asked(query, name)).await?;
     let schedule = described.schedule.unwrap_or_default();

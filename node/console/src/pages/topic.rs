@@ -9,18 +9,18 @@ use weft_proto::v1::{Event, GroupDescription, PartitionDescription, Retention, T
 use super::events::{events, place};
 use super::groups::GroupStatus;
 use super::{Page, empty, facts, kafka_groups, observers, plain, problem_note, to, why};
-use crate::backend::{Browse, From, Stored};
+use crate::backend::{Browse, BrowseStart, Stored};
 use crate::form::Form;
 use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, Refusal, chart, show};
 
-/// Events shown of each partition, and of the topic.
+/// Number of latest events that are read from each partition, and shown for the whole topic.
 const NEWEST_MAX: usize = 10;
 
 pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
-    let from = From::Last(NEWEST_MAX as u64);
+    let from = BrowseStart::Last(NEWEST_MAX as u64);
     let browse = Browse { namespace: query.namespace(), topic: name, from, each: NEWEST_MAX };
     let backend = console.backend();
     let (described, found, kafka) = tokio::join!(

@@ -12,7 +12,7 @@ use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, Refusal, show};
 
-/// A topic with what its owners say.
+/// A topic with the totals that its shard leaders report.
 struct Row {
     topic: Topic,
     totals: Option<Totals>,
@@ -23,7 +23,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     let mut topics = console.backend().topics(query.namespace()).await?;
     let there_are_none = topics.is_empty();
     topics.retain(|topic| matches(query, &topic.name));
-    // Owners are asked about one page of topics only, so what they say sorts that page.
+    // Totals are fetched for one page of topics only, so sorting by a total reorders just that page.
     let selected = Table::new("Topics")
         .text("topic", |topic: &Topic| topic.name.clone(), |_| super::nothing())
         .count("partitions", |topic| Some(topic.partitions.into()))

@@ -51,10 +51,10 @@ pub(super) fn link(query: &Query, about: &str, text: &str) -> Markup {
     html! { a href=(query.link_with(&["why"], &[("about", about)])) { (text) } }
 }
 
-fn told(console: &Console, query: &Query, found: ListDecisionsResponse) -> Markup {
+fn told/*=>render_decisions*/(console: &Console, query: &Query, found: ListDecisionsResponse) -> Markup {
     let now = console.backend().now_ms();
     let ListDecisionsResponse { now: sentences, mut decisions, silent } = found;
-    // A page begins with what is newest.
+    // Show the newest decisions first.
     decisions.reverse();
     let text = |it: &Decision| format!("{}{}", it.text, subject(it));
     let table = Table::new("Decisions")

@@ -33,7 +33,7 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_is_recorded_before_anybody_opens_the_console() {
+async fn records_history_without_open_pages() {
     let console = Console::new(used(false), Vec::new());
     tokio::time::timeout(SAMPLE_INTERVAL * 7 / 2, console.record_history()).await.expect_err("it does not end");
     assert_eq!(console.history().points(&SeriesKey::Calls).iter().filter(|point| point.rate > 0.0).count(), 4);

@@ -6,7 +6,7 @@ use http::StatusCode;
 use maud::{Markup, html};
 
 use super::{Page, facts, plain, why};
-use crate::backend::{Browse, From, Stored};
+use crate::backend::{Browse, BrowseStart, Stored};
 use crate::form::{parse_number, parse_time};
 use crate::query::Query;
 use crate::table::{ROWS_MAX, Table};
@@ -16,12 +16,12 @@ pub(super) use search::is_requested as is_search;
 
 /// The parameters of the list's form.
 pub(super) const FIELDS: [&str; 6] = ["key", "filter", "partition", "offset", "since", "format"];
-/// Letters of an event's data in a list.
+/// Maximum number of characters of an event's data in a list.
 const PREVIEW: usize = 120;
-/// Bytes of an event's data on its own page.
+/// Maximum number of bytes of an event's data on its own page.
 const SHOWN_MAX: usize = 64 << 10;
 
-/// What data can be shown as: the value of `format`, what it is called, and the media type that is asked for.
+/// The display formats of event data: the value of the `format` parameter, its label, and the media type to convert to.
 const FORMATS: [(&str, &str, Option<&str>); 7] = [
     ("", "automatic", None),
     ("published", "as published", Some("*/*")),
@@ -32,18 +32,18 @@ const FORMATS: [(&str, &str, Option<&str>); 7] = [
     ("protobuf", "protobuf", Some("application/protobuf")),
 ];
 
-/// The link to an event.
-pub(super) fn place(query: &Query, topic: &str, partition: u32, offset: u64) -> String {
+/// Returns the URL of an event's page.
+pub(super) fn place/*=>event_url*/(query: &Query, topic: &str, partition: u32, offset: u64) -> String {
     link(query, &["topics", topic, "events", &partition.to_string(), &offset.to_string()], &[])
 }
 
-/// A link that keeps the format which was chosen.
+/// Returns a URL that preserves the selected format.
 fn link(query: &Query, segments: &[&str], params: &[(&str, &str)]) -> String {
     let format = Some(("format", query.get("format"))).filter(|(_, format)| !format.is_empty());
     query.link_with(segments, &params.iter().copied().chain(format).collect::<Vec<_>>())
 }
 
-/// An event in the format that was chosen.
+/// Converts an event to the selected format.
 fn formatted(console: &Console, query: &Query, topic: &str, stored: Stored) -> Result<Stored, Refusal> {
     let format = query.get("format");
     match FORMATS.iter().find(|(value, ..)| *value == format) {
@@ -59,7 +59,7 @@ fn formatted(console: &Console, query: &Query, topic: &str, stored: Stored) -> R
     }
 }
 
-/// The end of a form that chooses what is shown.
+/// Renders the last fields of a filter form: the namespace, the format selector and the submit button.
 fn choice(query: &Query) -> Markup {
     html! {
         @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
@@ -99,7 +99,7 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
         // Live updates would repeat the scan every few seconds.
         return Ok(framed(query, topic, search::results(console, query, topic, partition, &from).await?).still());
     }
-    let is_newest = matches!(from, From::Last(_));
+    let is_newest = matches!(from, BrowseStart::Last(_));
     let browse = Browse { namespace: query.namespace(), topic, from, each: ROWS_MAX };
     let mut found = console.backend().browse(browse).await?;
     found.retain(|stored| partition.is_none_or(|partition| stored.partition == partition));
@@ -122,12 +122,12 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
 }
 
 /// Returns the position at which the list begins.
-fn from(query: &Query, partition: Option<u32>) -> Result<From, Refusal> {
+fn from(query: &Query, partition: Option<u32>) -> Result<BrowseStart, Refusal> {
     if let Some(offset) = parse_number("Offset", query.get("offset"))? {
         let partition = partition.ok_or_else(|| Refusal::invalid("An offset requires a partition. Enter both"))?;
-        return Ok(From::Offsets([(partition, offset)].into()));
+        return Ok(BrowseStart::Offsets([(partition, offset)].into()));
     }
-    Ok(parse_time("Stored since", query.get("since"))?.map_or(From::Last(ROWS_MAX as u64), From::Time))
+    Ok(parse_time("Stored since", query.get("since"))?.map_or(BrowseStart::Last(ROWS_MAX as u64), BrowseStart::Time))
 }
 
 fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64) -> Markup {
@@ -159,7 +159,7 @@ pub(super) fn events(query: &Query, topic: &str, events: Vec<Stored>, now: i64) 
         .render(query, events)
 }
 
-/// One event.
+/// Returns the page of one event.
 pub(super) async fn one(
     console: &Console,
     query: &Query,
@@ -171,7 +171,7 @@ pub(super) async fn one(
     let (Ok(partition_number), Ok(offset_number)) = (partition.parse::<u32>(), offset.parse::<u64>()) else {
         return Err(missing());
     };
-    let from = From::Offsets([(partition_number, offset_number)].into());
+    let from = BrowseStart::Offsets([(partition_number, offset_number)].into());
     let browse = Browse { namespace: query.namespace(), topic, from, each: 1 };
     let found = console.backend().browse(browse).await?.into_iter().next();
     let stored = found.filter(|stored| stored.offset == offset_number).ok_or_else(missing)?;
@@ -186,7 +186,7 @@ pub(super) async fn one(
     Ok(page.below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic])).below("Events", list))
 }
 
-fn whole(stored: &Stored) -> Markup {
+fn whole/*=>event_details*/(stored: &Stored) -> Markup {
     let event = &stored.event;
     let readable = stored.readable();
     let shown = &readable[..readable.len().min(SHOWN_MAX)];

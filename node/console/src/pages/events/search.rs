@@ -9,7 +9,7 @@ use weft_cluster::hashing::partition_with;
 use weft_proto::v1::{Event, PartitionDescription};
 
 use super::{events, formatted};
-use crate::backend::From;
+use crate::backend::BrowseStart;
 use crate::query::Query;
 use crate::search::{PartitionSearch, Search};
 use crate::table::Table;
@@ -26,7 +26,7 @@ pub(super) async fn results(
     query: &Query,
     topic: &str,
     partition: Option<u32>,
-    from: &From,
+    from: &BrowseStart,
 ) -> Result<Markup, Refusal> {
     let key = query.get("key").as_bytes();
     let filter = Filter::parse_any(query.get("filter").trim());
@@ -46,7 +46,7 @@ pub(super) async fn results(
     described.retain(|it| only.is_none_or(|only| it.partition == only));
     described.retain(|it| cursor.is_empty() || cursor.contains_key(&it.partition));
     let partitions = described.iter().map(|it| unsearched(it, from, &cursor)).collect::<Result<_, _>>()?;
-    let since_ms = if let From::Time(since_ms) = from { *since_ms } else { i64::MIN };
+    let since_ms = if let BrowseStart::Time(since_ms) = from { *since_ms } else { i64::MIN };
 
     let mut search = Search { namespace: query.namespace(), topic, predicate: &predicate, since_ms, partitions };
     let matches = search.run(console.backend()).await?;
@@ -65,7 +65,7 @@ pub(super) async fn results(
 /// Returns the part of a partition that is still to be searched.
 fn unsearched(
     described: &PartitionDescription,
-    from: &From,
+    from: &BrowseStart,
     cursor: &BTreeMap<u32, u64>,
 ) -> Result<PartitionSearch, Refusal> {
     let partition = described.partition;
@@ -74,7 +74,7 @@ fn unsearched(
             format!("The owner of partition {partition} did not respond. Try again, or choose another partition");
         return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
-    let first = if let From::Offsets(offsets) = from { offsets.get(&partition).copied() } else { None };
+    let first = if let BrowseStart::Offsets(offsets) = from { offsets.get(&partition).copied() } else { None };
     let below = cursor.get(&partition).map_or(end, |below| end.min(*below));
     Ok(PartitionSearch::new(partition, start.max(first.unwrap_or(0))..below))
 }

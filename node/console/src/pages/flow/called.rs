@@ -1,4 +1,4 @@
-//! Services that are called, as M/M/c queues whose servers are their instances.
+//! Models each called service as an M/M/c queue whose servers are its instances.
 
 use std::time::Duration;
 
@@ -13,14 +13,15 @@ use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, show};
 
-/// A service with its calls of each second, once these are known.
+/// A service with its per-second call statistics, which are unknown until two samples exist.
 struct Row<'a> {
     service: &'a Service,
     calls: Option<Calls>,
 }
 
 impl Row<'_> {
-    /// Calls wait within instances, where nobody sees it: the queue is the one that would answer as fast.
+    /// Returns the M/M/c queue that has the measured mean response time. The real queue is inside the instances, where
+    /// Weft cannot observe it.
     fn queue(&self) -> Option<Queue> {
         let calls = self.calls.as_ref()?;
         Queue::responding_in(calls.made, calls.mean()?, self.service.instances_healthy)
@@ -34,13 +35,13 @@ impl Row<'_> {
         Some(self.queue()?.response_within_s(SHARE))
     }
 
-    /// The fewest instances that answer 99 % of calls in time.
+    /// Returns the smallest number of instances that responds to 99% of calls within the target time.
     fn needed(&self, within: Duration) -> Option<u32> {
         Queue::servers_for(self.calls.as_ref()?.made, self.queue()?.service_s(), SHARE, within.as_secs_f64())
     }
 }
 
-/// The services that this node's clients have called.
+/// Renders the table of the services that this node's clients have called.
 pub(super) fn section(console: &Console, query: &Query, services: &[Service], within: Option<Duration>) -> Markup {
     let metrics = console.backend().metrics();
     let counted = calls::read(&metrics, query.namespace());
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_the_queue_that_answers_as_fast() {
+    fn infers_queue_from_measured_response_time() {
         let labels = r#"namespace="default",service="a",code="OK""#;
         let page = format!(
             "weft_calls_made_total{{{labels}}} 500\nweft_calls_seconds_sum{{{labels}}} 10\n\

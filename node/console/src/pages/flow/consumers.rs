@@ -1,4 +1,4 @@
-//! How many consumers a group needs, and what more or fewer of them would do.
+//! Estimates how many consumers a group needs, and the response time with more or fewer of them.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use super::{SHARE, time};
 use crate::plot;
 use crate::query::Query;
 
-/// Numbers of consumers that are compared.
+/// Number of different consumer counts that the chart compares.
 const COMPARED: u32 = 12;
 
-/// Asks for the time within which events are to be handled.
+/// Renders the form for the target response time.
 pub(in crate::pages) fn form(query: &Query) -> Markup {
     html! {
         form.search method="get" {
@@ -33,8 +33,9 @@ pub(super) fn needed(flow: &GroupFlow) -> (String, String) {
     }
 }
 
-/// What was asked, and the time within which most events are handled by the number of consumers.
-pub(super) fn answer(flow: &GroupFlow, within: Option<Duration>) -> Markup {
+/// Renders the number of consumers needed for the target time, and a chart of the predicted p99 response time by
+/// consumer count.
+pub(super) fn answer/*=>estimate*/(flow: &GroupFlow, within: Option<Duration>) -> Markup {
     let limit_ms = within.map(|time| time.as_secs_f64() * 1e3);
     let bars = bars(flow);
     let (needed, remark) = needed(flow);
@@ -51,12 +52,13 @@ pub(super) fn answer(flow: &GroupFlow, within: Option<Duration>) -> Markup {
     }
 }
 
-/// The time in ms for each number of consumers, from the fewest that can keep up.
+/// Returns the predicted p99 response time in ms for each consumer count, starting no lower than the smallest count
+/// that keeps up.
 fn bars(flow: &GroupFlow) -> Vec<(String, f64)> {
     let service_s = flow.service_ms / 1e3;
     let first = (flow.arrivals_per_s * service_s).floor() as u32 + 1;
     let wanted = flow.consumers_needed.unwrap_or(flow.consumers);
-    // Those around the number that is looked for.
+    // Centre the range on the needed number of consumers.
     let first = first.max(wanted.saturating_sub(COMPARED / 2));
     let queue = |consumers: u32| Some((consumers, Queue::new(flow.arrivals_per_s, service_s, consumers)?));
     let queues = (first..first.saturating_add(COMPARED)).filter_map(queue);

@@ -1,4 +1,4 @@
-//! The flow of one group: what is measured, what an M/M/c queue would do, and the way of its events.
+//! The flow page of one group: its measurements, the predictions of an M/M/c queue, and the event lifecycle.
 
 use http::StatusCode;
 use maud::{Markup, html};
@@ -42,8 +42,8 @@ fn known(ms: f64) -> String {
     measured(ms).map_or_else(|| show::UNKNOWN.to_owned(), time)
 }
 
-/// What is measured beside what an M/M/c queue with the same arrivals, service times and consumers would do.
-fn beside(flow: &GroupFlow) -> Markup {
+/// Compares the measurements with an M/M/c queue that has the same arrival rate, service time and number of consumers.
+fn beside/*=>comparison*/(flow: &GroupFlow) -> Markup {
     let of = |value: fn(&FlowPrediction) -> f64| flow.predicted.as_ref().map(value);
     let unknown = || show::UNKNOWN.to_owned();
     let waiting = flow.waiting as f64;

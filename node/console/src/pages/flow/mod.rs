@@ -1,9 +1,10 @@
-//! How events flow: through all groups and the services that handle them or are called, and through one group, measured and predicted.
+//! The flow pages: measured and predicted queueing of all groups, their handler services and called services, and of a
+//! single group.
 
 mod called;
 mod consumers;
 mod group;
-mod way;
+mod way/*=>lifecycle*/;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,13 +22,14 @@ use crate::{Console, Refusal, plot, show};
 pub(super) use consumers::form;
 pub(super) use group::one;
 
-/// Topics that are measured for a page, and those whose owners are asked at once.
+/// Maximum number of topics that one page measures.
 const TOPICS_MAX: usize = 50;
-const ASKED_MAX: usize = 8;
-/// The share of events that is to be handled in time, as `weft flow` has it.
+/// Number of topics that are queried concurrently.
+const ASKED_MAX/*=>CONCURRENT_QUERIES*/: usize = 8;
+/// The share of events that must be handled within the target time, as in `weft flow`.
 const SHARE: f64 = 0.99;
 
-/// A group with what is measured of it.
+/// A group with its flow measurements.
 struct Row {
     group: Group,
     flow: GroupFlow,
@@ -45,7 +47,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     let services = console.backend().services(query.namespace()).await?;
     let there_are_none = groups.is_empty();
     let topics: BTreeSet<String> = groups.iter().map(|group| group.topic.clone()).collect();
-    let left_out = topics.len().saturating_sub(TOPICS_MAX);
+    let omitted = topics.len().saturating_sub(TOPICS_MAX);
     let flows = flows(console, query, topics.into_iter().take(TOPICS_MAX), within).await;
     let known = |group: Group| {
         let flow = flows.get(&(group.topic.clone(), group.name.clone()))?.clone();
@@ -60,7 +62,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
             (by_service(query, &rows, &services))
             h2 { "Groups" }
             (table(query, rows, within.is_some()))
-            @if left_out > 0 { p.faint { (show::counted(left_out as u64, "topic")) " not shown. Each of their groups has its own flow page." } }
+            @if omitted > 0 { p.faint { (show::counted(omitted as u64, "topic")) " not shown. Each of their groups has its own flow page." } }
             p.faint { "Measurements cover up to the last minute. The predicted response time is that of an M/M/c queue. A dash means not measured." }
         }
         (called::section(console, query, &services, within))
@@ -68,7 +70,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     Ok(Page::new("Flow", body))
 }
 
-/// The time within which events are to be handled, if somebody asks for it.
+/// Parses the optional target response time from the `within` parameter.
 fn within(query: &Query) -> Result<Option<Duration>, Refusal> {
     let text = query.get("within").trim();
     if text.is_empty() {
@@ -76,13 +78,13 @@ fn within(query: &Query) -> Result<Option<Duration>, Refusal> {
     }
     let is_some = |time: &Duration| (1..=u128::from(u32::MAX)).contains(&time.as_millis());
     let time = humantime::parse_duration(text).ok().filter(is_some);
-    let wrong = || {
+    let invalid = || {
         Refusal::new(StatusCode::BAD_REQUEST, format!("{text:?} is not a valid duration; use a form like 200ms or 5s"))
     };
-    time.map(Some).ok_or_else(wrong)
+    time.map(Some).ok_or_else(invalid)
 }
 
-/// What is asked of the owners of a topic. `group`: empty for all of them.
+/// Builds the flow request for one group of a topic, or for all its groups if `group` is empty.
 fn request(query: &Query, topic: &str, group: &str, within: Option<Duration>) -> DescribeFlowRequest {
     let response_ms = within.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
     let topic = topic.to_owned();
@@ -91,26 +93,27 @@ fn request(query: &Query, topic: &str, group: &str, within: Option<Duration>) ->
     DescribeFlowRequest { topic, namespace, group, response_ms }
 }
 
-/// The flows of these topics' groups, by topic and group; without those whose topic is not known any more.
+/// Returns the flows of these topics' groups, by topic and group. Topics whose request fails, such as deleted ones, are
+/// omitted.
 async fn flows(
     console: &Console,
     query: &Query,
     topics: impl Iterator<Item = String>,
     within: Option<Duration>,
 ) -> BTreeMap<(String, String), GroupFlow> {
-    let ask = |topic: String| async move {
+    let fetch = |topic: String| async move {
         let flows = console.backend().flow(request(query, &topic, "", within)).await.unwrap_or_default();
         (topic, flows)
     };
     let found: Vec<(String, Vec<GroupFlow>)> =
-        stream::iter(topics).map(ask).buffer_unordered(ASKED_MAX).collect().await;
+        stream::iter(topics).map(fetch).buffer_unordered(ASKED_MAX).collect().await;
     let by_name = |(topic, flows): (String, Vec<GroupFlow>)| {
         flows.into_iter().map(move |flow| ((topic.clone(), flow.group.clone()), flow))
     };
     found.into_iter().flat_map(by_name).collect()
 }
 
-fn table(query: &Query, rows: Vec<Row>, asked: bool) -> Markup {
+fn table(query: &Query, rows: Vec<Row>, has_target: bool) -> Markup {
     let link = |row: &Row| {
         html! {
             (to(query, &["flow", &row.group.topic, &row.group.name], &row.group.name))
@@ -131,19 +134,19 @@ fn table(query: &Query, rows: Vec<Row>, asked: bool) -> Markup {
         .number("predicted", Row::predicted_ms, time)
         .number("deviation", |row| off(row.flow.response_ms, row.predicted_ms()), difference);
     let table =
-        if asked { table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow).0) }) } else { table };
+        if has_target { table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow).0) }) } else { table };
     table.render(query, rows)
 }
 
-/// What a service handles of all groups.
+/// The load on one handler service, summed over its groups.
 struct Load<'a> {
     service: &'a str,
     link: String,
     groups: u64,
     arrivals_per_s: f64,
-    /// Instances, if it is no webhook.
+    /// Number of healthy instances. `None` for a webhook or an unregistered service.
     healthy: Option<u32>,
-    /// Events that it works on at once, on average.
+    /// Mean number of events that the service processes concurrently.
     load: f64,
 }
 
@@ -156,7 +159,7 @@ fn by_service(query: &Query, rows: &[Row], services: &[Service]) -> Markup {
         let load = loads.entry(service).or_insert(none);
         load.groups += 1;
         load.arrivals_per_s += flow.arrivals_per_s;
-        // Little's law: what arrives, by how long each is worked on.
+        // Little's law: concurrency is the arrival rate times the service time.
         load.load += flow.arrivals_per_s * flow.service_ms / 1e3;
     }
     let table = Table::new("Services")
@@ -174,12 +177,12 @@ fn by_service(query: &Query, rows: &[Row], services: &[Service]) -> Markup {
     }
 }
 
-/// A mean time in milliseconds; 0 was not measured.
+/// Returns a mean time in milliseconds, or `None` for 0, which means that it was not measured.
 fn measured(ms: f64) -> Option<f64> {
     (ms.is_finite() && ms > 0.0).then_some(ms)
 }
 
-/// Milliseconds in the unit that suits them.
+/// Formats milliseconds in a suitable unit.
 fn time(ms: f64) -> String {
     show::seconds(ms / 1e3)
 }
@@ -188,7 +191,7 @@ fn percent(share: f64) -> String {
     format!("{:.1}%", share * 100.0)
 }
 
-/// How far a prediction is from what was measured, as a share of that.
+/// Returns the relative deviation of a prediction from the measured value.
 fn off(measured: f64, predicted: Option<f64>) -> Option<f64> {
     predicted.filter(|_| measured > 0.0).map(|predicted| predicted / measured - 1.0)
 }

@@ -5,8 +5,8 @@ use weft_proto::v1::{EventsWay, GroupFlow};
 
 use super::{percent, time};
 
-/// How likely each step is, once an event is where it begins.
-struct Steps {
+/// The probability of each transition, given that an event is in the transition's source state.
+struct Steps/*=>Transitions*/ {
     expires: f64,
     consumed: f64,
     parked: f64,
@@ -14,7 +14,8 @@ struct Steps {
 }
 
 impl Steps {
-    /// From where events end, and how often each is delivered: an event waits before each delivery, and once more if it expires.
+    /// Derives the probabilities from the shares of the final states and the mean number of deliveries. An event waits
+    /// before each delivery, and once more if it expires.
     fn of(way: &EventsWay) -> Steps {
         let share = |part: f64, all: f64| if all > 0.0 { (part / all).clamp(0.0, 1.0) } else { 0.0 };
         let ended = way.consumed + way.parked;
@@ -30,8 +31,8 @@ impl Steps {
 const WIDTH: u32 = 130;
 const HEIGHT: u32 = 46;
 
-/// The chain, drawn and as a table.
-pub(super) fn drawn(flow: &GroupFlow) -> Markup {
+/// Renders the chain as a diagram and as a table.
+pub(super) fn drawn/*=>render*/(flow: &GroupFlow) -> Markup {
     let Some(way) = &flow.way else { return html! { p { "No event has reached a final state recently." } } };
     let Steps { expires, consumed, parked, returns } = Steps::of(way);
     let transport = time(way.transport_ms);
@@ -76,8 +77,8 @@ pub(super) fn drawn(flow: &GroupFlow) -> Markup {
     }
 }
 
-/// A state: its name, and how long events are in it.
-fn place((x, y): (u32, u32), name: &str, takes: &str) -> Markup {
+/// Draws a state with its name and the mean time that events spend in it.
+fn place/*=>state_box*/((x, y): (u32, u32), name: &str, takes: &str) -> Markup {
     let middle = x + WIDTH / 2;
     html! {
         rect x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
@@ -86,7 +87,7 @@ fn place((x, y): (u32, u32), name: &str, takes: &str) -> Markup {
     }
 }
 
-/// An arrow, and how likely events go along it.
+/// Draws a transition as an arrow labelled with its probability.
 fn step(from: (u32, u32), to: (u32, u32), text: (u32, u32), share: &str) -> Markup {
     html! {
         path.edge d=(format!("M{} {}L{} {}", from.0, from.1, to.0 - 6, to.1)) {}
@@ -100,8 +101,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_follow_from_where_events_end() {
-        // Of 100 waits 10 expire; of 90 deliveries 72 are consumed, 9 parked and 9 come back: 91 events in all.
+    fn derives_transitions_from_final_states() {
+        // Of 100 waits, 10 expire. Of 90 deliveries, 72 are consumed, 9 parked and 9 requeued. That makes 91 events in
+        // total.
         let way = EventsWay {
             consumed: 72.0 / 91.0,
             parked: 9.0 / 91.0,

@@ -9,7 +9,7 @@ use weft_proto::v1::{ConfigureGroupRequest, GroupCursor, GroupDescription, Group
 
 use super::groups::GroupStatus;
 use super::{Page, button, facts, parked, plain, problem_note, problems};
-use crate::backend::{Browse, From};
+use crate::backend::{Browse, BrowseStart};
 use crate::form::Form;
 use crate::health::GroupState;
 use crate::history::SeriesKey;
@@ -19,7 +19,7 @@ use crate::{Console, Refusal, chart, show};
 
 pub(super) use seek::seek;
 
-/// Partitions whose oldest event is looked for.
+/// Maximum number of lagging partitions that are read to find the oldest unacked event.
 const OLDEST_OF_MAX: usize = 16;
 
 pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, Refusal> {
@@ -83,7 +83,7 @@ async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupC
     if offsets.is_empty() {
         return None;
     }
-    let browse = Browse { namespace: query.namespace(), topic, from: From::Offsets(offsets), each: 1 };
+    let browse = Browse { namespace: query.namespace(), topic, from: BrowseStart::Offsets(offsets), each: 1 };
     let found = console.backend().browse(browse).await.unwrap_or_default();
     found.iter().map(|stored| stored.stored_ms).min()
 }

@@ -1,4 +1,4 @@
-//! What this node has counted of its clients' calls, by service.
+//! This node's statistics of its clients' calls, by service, read from its metrics.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,21 @@ use weft_cluster::registry::names;
 
 use crate::measures;
 
-/// Outcomes that are no errors: an answer, and a client that has given up.
-const WELL: [&str; 2] = ["OK", "CANCELLED"];
+/// The codes that do not count as errors: success, and cancellation by the client.
+const WELL/*=>NON_ERROR_CODES*/: [&str; 2] = ["OK", "CANCELLED"];
 
 /// The calls of one service.
 #[derive(Clone, Debug, Default)]
-pub(in crate::pages) struct Calls {
+pub(in crate::pages) struct Calls/*=>CallCounts*/ {
     pub(in crate::pages) made: f64,
     pub(in crate::pages) retries: f64,
-    /// Those that ended badly, by code.
+    /// Number of failed calls, by code.
     pub(in crate::pages) errors: BTreeMap<String, f64>,
-    /// What all took together.
+    /// The total duration of all calls.
     seconds: f64,
-    /// Bounds in seconds, from the shortest to infinity, and how many calls were over within each.
-    times: Vec<(f64, f64)>,
+    /// The cumulative latency histogram: each upper bound in seconds, ascending to infinity, with the number of calls
+    /// that finished within it.
+    times/*=>buckets*/: Vec<(f64, f64)>,
 }
 
 /// The calls of a namespace's services, from the node's metrics.
@@ -47,7 +48,7 @@ pub(in crate::pages) fn read<'a>(metrics: &'a str, namespace: &str) -> BTreeMap<
 }
 
 impl Calls {
-    /// Adds those of one outcome that were over within a bound. All outcomes have the same bounds, in the same order.
+    /// Adds one code's count to a histogram bucket. All codes have the same bounds, in the same order.
     fn add(&mut self, bound: f64, count: f64) {
         match self.times.iter_mut().find(|(known, _)| *known == bound) {
             Some((_, counted)) => *counted += count,
@@ -55,9 +56,12 @@ impl Calls {
         }
     }
 
-    /// What is added each second, without retries and errors. `rate`: of a counter by its name. `None`: that is not known yet.
+    /// Converts the call count, total duration and histogram to per-second rates. `retries` and `errors` are left
+    /// empty.
+    ///
+    /// `rate` returns the rate of a named counter. Returns `None` if any rate is not known yet.
     pub(in crate::pages) fn per_second(&self, rate: impl Fn(&str, f64) -> Option<f64>) -> Option<Calls> {
-        // Each is looked at, whatever is known of the others: a look is a sample.
+        // Call `rate` for every counter before returning early, because each call also records a sample.
         let times: Vec<_> =
             self.times.iter().map(|(bound, count)| Some((*bound, rate(&bound.to_string(), *count)?))).collect();
         let made = rate("made", self.made);
@@ -66,14 +70,14 @@ impl Calls {
         Some(Calls { made: made?, seconds: seconds?, times, ..Calls::default() })
     }
 
-    /// The seconds of a call on average. `None`: there were none.
+    /// Returns the mean duration of a call in seconds, or `None` if there were no calls.
     pub(in crate::pages) fn mean(&self) -> Option<f64> {
         self.times.last().filter(|(_, all)| *all > 0.0).map(|(_, all)| self.seconds / all)
     }
 
-    /// Within how many seconds this share of the calls was over, as if they were spread evenly between two bounds. Those beyond
-    /// the last bound count as that. `None`: there were none.
-    pub(in crate::pages) fn within(&self, share: f64) -> Option<f64> {
+    /// Returns the quantile `share` of the call durations in seconds, interpolated linearly within a bucket. Calls
+    /// beyond the last finite bound count as that bound. Returns `None` if there were no calls.
+    pub(in crate::pages) fn within/*=>quantile*/(&self, share: f64) -> Option<f64> {
         let wanted = self.times.last().map(|(_, all)| all * share).filter(|wanted| *wanted > 0.0)?;
         let mut start = 0.0;
         let mut before = 0.0;
@@ -82,7 +86,8 @@ impl Calls {
                 let part = (wanted - before) / (count - before);
                 return Some(if end.is_finite() { start + (end - start) * part } else { start });
             }
-            (start, before) = (end, count);
+            start = end;
+            before = count;
         }
         None
     }
@@ -93,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_all_outcomes() {
+    fn histogram_sums_all_codes() {
         let series = |code: &str, counts: [u32; 3]| {
             let labels = format!("namespace=\"default\",service=\"a\",code=\"{code}\"");
             let buckets = ["0.1", "0.5", "+Inf"].into_iter().zip(counts);

@@ -1,4 +1,4 @@
-//! The incident in the made-up cluster: a canary of `shop.Cart` fails, and the group `search` has lost its consumers.
+//! The incident in the fake cluster: a canary of `shop.Cart` fails, and the group `search` has lost its consumers.
 
 use tokio::time::Instant;
 use weft_proto::v1;

@@ -1,4 +1,4 @@
-//! A made-up cluster, with some of everything or with nothing.
+//! A fake cluster that is either empty or has an example of everything.
 
 pub(crate) mod incident;
 mod kafka;
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{Answer, Backend, Browse, Calls, From, Method, Reply, Sample, Scan, Scanned, Stored, Totals, Visitor};
+use crate::{Answer, Backend, Browse, Calls, BrowseStart, Method, Reply, Sample, Scan, Scanned, Stored, Totals, Visitor};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -18,29 +18,29 @@ use parking_lot::Mutex;
 use weft_cluster::shard::parked;
 use weft_proto::v1::{self, Error, ErrorCode, Event};
 
-/// Its clock stands still: Sunday, 20 December 2026.
+/// The fake's fixed clock: Sunday, 20 December 2026.
 const NOW_MS: i64 = 1_797_750_000_000;
-/// What an event may hold.
+/// Untrusted text, such as event data, that pages must escape.
 pub(crate) const HOSTILE: &str = "<script>alert('x')</script>";
-/// The one token that it knows: alice's.
+/// The only valid token. It belongs to alice.
 pub(crate) const TOKEN: &str = "weft_1_2";
 
-/// The cluster.
+/// The fake [`Backend`].
 #[derive(Default)]
-pub(crate) struct Fake {
-    /// Nobody has used it yet.
+pub(crate) struct Fake/*=>FakeBackend*/ {
+    /// Whether the cluster is new and unused.
     pub(crate) is_empty: bool,
     /// Whether the owners of all partitions fail to respond.
     pub(crate) owners_are_silent: AtomicBool,
     /// The size that a scan counts for each event.
     pub(crate) event_bytes: usize,
-    /// Who looks.
+    /// The current viewer.
     pub(crate) visitor: Visitor,
     /// The changes that were made, each as text.
     pub(crate) changes: Mutex<Vec<String>>,
-    /// What was published last; it is at 2/1201.
+    /// The event that was published last. Its position is partition 2, offset 1201.
     pub(crate) published: Mutex<Option<Event>>,
-    /// How often events were read.
+    /// Number of browse requests.
     pub(crate) browsed: Mutex<usize>,
     /// Whether the group billing is paused.
     pub(crate) paused: AtomicBool,
@@ -50,8 +50,8 @@ fn ready<'a, T: Send + 'a>(value: T) -> Answer<'a, T> {
     async { Ok(value) }.boxed()
 }
 
-fn missing<'a, T: Send + 'a>(code: ErrorCode, what: &str) -> Answer<'a, T> {
-    let error = Error { code: code.into(), message: format!("there is no {what}"), ..Error::default() };
+fn missing<'a, T: Send + 'a>(code: ErrorCode, subject: &str) -> Answer<'a, T> {
+    let error = Error { code: code.into(), message: format!("there is no {subject}"), ..Error::default() };
     async { Err(error) }.boxed()
 }
 
@@ -60,7 +60,7 @@ fn unauthenticated(why: &str) -> Error {
 }
 
 impl Fake {
-    /// `is_empty`: nobody has used it yet.
+    /// Creates a cluster that is unused if `is_empty` is set.
     pub(crate) fn new(is_empty: bool) -> Fake {
         Fake { is_empty, ..Fake::default() }
     }
@@ -71,13 +71,13 @@ impl Fake {
 
     fn last(&self) -> Vec<Stored> {
         let published = self.published.lock().clone();
-        let place = Stored { partition: 2, offset: 1_201, stored_ms: NOW_MS, ..Stored::default() };
-        published.map(|event| Stored { event, ..place }).into_iter().collect()
+        let position = Stored { partition: 2, offset: 1_201, stored_ms: NOW_MS, ..Stored::default() };
+        published.map(|event| Stored { event, ..position }).into_iter().collect()
     }
 
-    fn changed<T: Send + 'static>(&self, change: String, answer: T) -> Answer<'_, T> {
+    fn changed<T: Send + 'static>(&self, change: String, response: T) -> Answer<'_, T> {
         self.changes.lock().push(change);
-        ready(answer)
+        ready(response)
     }
 }
 
@@ -380,9 +380,9 @@ impl Backend for Fake {
         let found = match browse.from {
             _ if self.owners_are_silent.load(Ordering::Relaxed) => Vec::new(),
             _ if browse.topic.ends_with(".parked") => vec![parked_event(1), parked_event(2)],
-            From::Offsets(offsets) if offsets.get(&2) == Some(&1_201) && self.published.lock().is_some() => self.last(),
-            From::Offsets(offsets) => offsets.into_iter().map(|(partition, offset)| event(partition, offset)).collect(),
-            From::Last(_) | From::Time(_) => (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect(),
+            BrowseStart::Offsets(offsets) if offsets.get(&2) == Some(&1_201) && self.published.lock().is_some() => self.last(),
+            BrowseStart::Offsets(offsets) => offsets.into_iter().map(|(partition, offset)| event(partition, offset)).collect(),
+            BrowseStart::Last(_) | BrowseStart::Time(_) => (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect(),
         };
         ready(self.some(found))
     }
@@ -448,7 +448,7 @@ impl Backend for Fake {
         if !which.group.is_empty() && flows.is_empty() {
             return missing(ErrorCode::UnknownGroup, &format!("group {}", which.group));
         }
-        // What is asked for is enough with one more consumer than there are.
+        // A target of at least 100 ms needs four consumers, one more than the group has.
         flows.iter_mut().for_each(|flow| flow.consumers_needed = (which.response_ms >= 100).then_some(4));
         ready(if self.is_empty {
             vec![v1::GroupFlow { group: which.group, ..v1::GroupFlow::default() }]
@@ -471,8 +471,8 @@ impl Backend for Fake {
 
     fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64> {
         let ranges: Vec<String> = settle.ranges.iter().map(|it| format!("{}/{}", it.partition, it.first)).collect();
-        let what = settle.settlement().as_str_name().trim_start_matches("SETTLEMENT_").to_lowercase();
-        self.changed(format!("{what} {} {} {}", settle.topic, settle.group, ranges.join(" ")), ranges.len() as u64)
+        let action = settle.settlement().as_str_name().trim_start_matches("SETTLEMENT_").to_lowercase();
+        self.changed(format!("{action} {} {} {}", settle.topic, settle.group, ranges.join(" ")), ranges.len() as u64)
     }
 
     fn services<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Service>> {
@@ -523,14 +523,14 @@ impl Backend for Fake {
 
     fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<Reply>> {
         async move {
-            let place = request.uri().to_string();
+            let uri = request.uri().to_string();
             let sent = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let sent = String::from_utf8_lossy(&sent).into_owned();
-            self.changes.lock().push(format!("{place} {sent}"));
+            self.changes.lock().push(format!("{uri} {sent}"));
             let (status, kind, body) = if sent.contains("none") {
                 let problem = format!(r#"{{"code":"NOT_FOUND","detail":"no cart {HOSTILE}"}}"#);
                 (404, "application/problem+json", problem)
-            } else if place.contains("/Watch") {
+            } else if uri.contains("/Watch") {
                 let events = ["data: {\"count\":1}", "data: {\"count\":2}", "event: end\ndata: {}", ""];
                 (200, "text/event-stream", events.join("\n\n"))
             } else {
