@@ -1,8 +1,27 @@
 //! The event broker, independent of any client protocol.
 //!
-//! Frontends translate their requests into [`sessions`], which validate and batch events. [`forward`] routes batches and
-//! subscriptions to the shard leaders, through failovers. [`files`] stores files as chunks in topics, and [`outbox`] publishes dead
-//! letters.
+//! - [`sessions`] is the API that frontends call. Its `SessionManager` authorizes callers, validates and packs events,
+//!   applies quotas, and runs publish streams and subscriptions.
+//! - [`forward`] routes batches, reads and delivery streams to the shard leaders, local or remote. Its `Forwarder`
+//!   looks leaders up in the `ClusterView` and follows them through failovers.
+//! - [`files`] stores files as chunk events in topics. An upload's state is entirely in the log, so any node can resume
+//!   it.
+//! - [`outbox`] publishes the dead letters that this node's shards have recorded.
+//!
+//! # Tasks
+//!
+//! A session is a future that the frontend polls. The crate spawns a task for each delivery stream to a shard, shared
+//! feed, polled subscription, shared consumer and batch pipeline. One task sends batches to other nodes, and one drains
+//! the outboxes. Expensive schema validation runs on blocking threads.
+//!
+//! # Invariants
+//!
+//! - The broker stores nothing itself. Offsets, producer sequences and group cursors live in the shards.
+//! - A stream's batches for one partition are sent to its leader in order.
+//! - A client's batch holds a reservation under `events.publish_bytes_max` until its append has a result.
+//! - Deliveries are limited by credit and bytes, so a client that stops reading cannot make the node buffer without
+//!   bound.
+//! - A consumer's buffered deliveries are discarded when their partition gets a new leader epoch.
 
 pub mod files;
 pub mod forward;

@@ -175,6 +175,6 @@ fn destination_bytes_max(event_bytes: usize) -> u32 {
     u32::try_from((event_bytes + HEADROOM_BYTES).min(EVENT_BYTES_MAX)).unwrap_or(u32::MAX)
 }
 
-fn described(error: weft_proto::v1::Error) -> anyhow::Error {
+fn described/*=>to_anyhow*/(error: weft_proto::v1::Error) -> anyhow::Error {
     anyhow!("{}: {}", error.code().as_str_name(), error.message)
 }

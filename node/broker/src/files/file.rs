@@ -22,7 +22,7 @@ use crate::sessions::polled::SubscriptionOpener;
 /// A file in a topic.
 pub struct StoredFile {
     pub(super) topic: TopicRecord,
-    /// Where the last progress of its upload is.
+    /// The log position of the upload's last progress event.
     pub(super) id: FileId,
     pub(super) key: String,
     pub(super) progress: Progress,
@@ -32,7 +32,7 @@ pub struct StoredFile {
 pub struct FileReader {
     log: Log,
     assembly: Assembly,
-    /// The byte behind the last.
+    /// The end of the requested byte range, exclusive.
     end: u64,
 }
 
@@ -43,7 +43,7 @@ impl StoredFile {
     }
 
     /// Returns the file's name and content type.
-    pub fn about(&self) -> &FileMetadata {
+    pub fn about/*=>metadata*/(&self) -> &FileMetadata {
         &self.progress.about
     }
 
@@ -61,7 +61,7 @@ impl StoredFile {
     pub fn json(&self) -> Value {
         let FileMetadata { name, media_type, fields, .. } = self.about();
         let first = self.progress.mark_before(0).map_or(0, |mark| mark.offset);
-        let mut shown = json!({
+        let mut description = json!({
             "id": self.id.to_string(),
             "name": name,
             "media_type": media_type,
@@ -72,13 +72,13 @@ impl StoredFile {
             "first_offset": first,
         });
         if !fields.is_empty() {
-            shown["fields"] = json!(fields);
+            description["fields"] = json!(fields);
         }
-        shown
+        description
     }
 
-    /// Publishes the event that says that it is there. Others may do so, too: it is stored once.
-    pub(super) async fn tell(
+    /// Publishes the event that announces the file. It is stored once, even if several requests announce the file.
+    pub(super) async fn tell/*=>announce*/(
         &self,
         sessions: &SessionManager,
         caller: &Caller,
@@ -88,7 +88,7 @@ impl StoredFile {
         let trace = trace.into_iter().filter(|(_, value)| !value.is_empty());
         let event = Event {
             key: self.key.clone().into(),
-            // A topic that knows ids for a while takes it once.
+            // Lets a deduplicating topic drop a repeated announcement.
             id: self.key.clone(),
             r#type: FILE.to_owned(),
             subject: self.about().name.clone(),
@@ -100,14 +100,14 @@ impl StoredFile {
         store(sessions, caller, (&self.topic, &event), producers(&self.key).1, handling).await
     }
 
-    /// Whether subscribers have been told of it.
-    pub(super) async fn is_told(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<bool, Error> {
+    /// Whether the file's announcement is in the log.
+    pub(super) async fn is_told/*=>is_announced*/(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<bool, Error> {
         let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: self.id.offset + 1 };
         let mut log = Log::open(opener, caller, from, Some((&self.key, Some(FILE)))).await?;
         Ok(log.next().await?.is_some())
     }
 
-    /// Begins to read the bytes of `range`, which are all there.
+    /// Starts reading `range`, which must be within the file.
     pub(super) async fn read(
         &self,
         opener: &SubscriptionOpener,
@@ -116,7 +116,7 @@ impl StoredFile {
     ) -> Result<FileReader, Error> {
         let corrupt = || error(ErrorCode::Corrupt, "the file record has no start offset");
         let mark = self.progress.mark_before(range.start).ok_or_else(corrupt)?;
-        // At least so many chunks lie between, each at an offset of its own.
+        // A chunk has at most `CHUNK_BYTES` and its own offset, so this many offsets can be skipped.
         let offset = mark.offset + (range.start - mark.bytes) / CHUNK_BYTES as u64;
         let from = LogReader { topic: &self.topic, partition: self.id.partition, offset };
         let log = Log::open(opener, caller, from, Some((&self.key, Some(CHUNK)))).await?;
@@ -134,7 +134,7 @@ impl FileReader {
         while self.assembly.bytes() < self.end {
             let missing = || error(ErrorCode::Corrupt, "a chunk of the file is missing");
             let (_, at, data) = self.log.next_chunk().await?.ok_or_else(missing)?;
-            // The last chunk may go on behind what is wanted.
+            // The last chunk may extend past the requested range.
             let wanted = usize::try_from(self.end.saturating_sub(at)).unwrap_or(usize::MAX).min(data.len());
             if let Some(data) = self.assembly.take(at, &data.slice(..wanted)) {
                 return Ok(Some(data));

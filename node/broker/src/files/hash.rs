@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::digest::common::hazmat::{SerializableState, SerializedState};
 use sha2::{Digest, Sha256};
 
-/// Over the bytes so far.
+/// The SHA-256 state over the bytes received so far.
 #[derive(Clone, Default)]
 pub(super) struct Hash(Sha256);
 
@@ -16,7 +16,7 @@ impl Hash {
         self.0.update(data);
     }
 
-    /// The hash itself, as hexadecimal digits.
+    /// Returns the digest in hexadecimal.
     pub(super) fn digest(&self) -> String {
         self.0.clone().finalize().iter().fold(String::new(), |mut text, byte| {
             let _ = write!(text, "{byte:02x}");
@@ -24,13 +24,13 @@ impl Hash {
         })
     }
 
-    /// As text from which it goes on.
-    pub(super) fn write(&self) -> String {
+    /// Serializes the state as base64.
+    pub(super) fn write/*=>encode*/(&self) -> String {
         STANDARD.encode(self.0.serialize())
     }
 
-    /// `None`: nobody has written this.
-    pub(super) fn read(text: &str) -> Option<Hash> {
+    /// Parses the output of `encode`. Returns `None` if `text` is not a valid state.
+    pub(super) fn read/*=>decode*/(text: &str) -> Option<Hash> {
         let state = STANDARD.decode(text).ok()?;
         let state = SerializedState::<Sha256>::try_from(state.as_slice()).ok()?;
         Sha256::deserialize(&state).ok().map(Hash)
@@ -42,17 +42,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_node_goes_on_where_one_was() {
+    fn resumes_from_encoded_state() {
         let mut hash = Hash::default();
         hash.update(b"a");
-        let mut other = Hash::read(&hash.write()).expect("it was just written");
+        let mut other = Hash::read(&hash.write()).expect("the state is valid");
         other.update(b"bc");
         // FIPS 180-2, B.1.
         assert_eq!(other.digest(), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
     }
 
     #[test]
-    fn fuzz_hashes_that_were_written_down() {
+    fn fuzz_encoded_hash_state() {
         weft_fuzz::run(&[Hash::default().write().into_bytes()], |input| {
             if let Some(mut hash) = Hash::read(&String::from_utf8_lossy(input)) {
                 hash.update(b"more");

@@ -11,22 +11,24 @@ use super::log::PROGRESS;
 use super::progress::{Mark, Progress};
 use super::window::Stored;
 
-/// An upload, or the file that it has become.
+/// The state of an upload or a complete file, according to its progress events.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct History {
-    /// That of all its events.
+    /// The key that all events of the upload share.
     pub(super) key: String,
-    /// Where its bytes begin; `None`: this is the file, found by its own id.
+    /// The start of the file's bytes in the log. `None` if the file was looked up by its own ID instead of the
+    /// upload's.
     beginning: Option<Mark>,
-    /// The last, and its offset.
+    /// The most advanced valid progress event, and its offset.
     pub(super) progress: Progress,
     pub(super) offset: u64,
-    /// The greatest of all that wrote to it.
+    /// The highest epoch of any writer so far.
     epoch: u32,
 }
 
 impl History {
-    /// Reads the event by which an upload or a file is known: the first of its upload, or the last. `None`: it is neither.
+    /// Parses the event that an ID points to, which must be the first or the last progress event of an upload. Returns
+    /// `None` otherwise.
     pub(super) fn begin(offset: u64, event: &Event) -> Option<History> {
         let key = std::str::from_utf8(&event.key).ok().filter(|key| event.r#type == PROGRESS && is_key(key))?;
         let progress = Progress::read(&event.data).ok()?;
@@ -43,7 +45,7 @@ impl History {
         Some(history)
     }
 
-    /// Takes what another event says of how far it is. What cannot be is passed over.
+    /// Applies a later progress event. Ignores it if it is invalid or inconsistent with the log.
     pub(super) fn add(&mut self, offset: u64, data: &[u8]) {
         let Some(progress) = Progress::read(data).ok().filter(|progress| progress.is_borne_out(offset)) else { return };
         if self.is_whole() || progress.marks.first() != self.beginning.as_ref() {
@@ -55,25 +57,24 @@ impl History {
         }
     }
 
-    /// The epoch of whoever goes on with it.
+    /// Returns the epoch for the next writer.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: there is none left.
+    /// `FAILED_PRECONDITION` if the epochs are exhausted.
     pub(super) fn next_epoch(&self) -> Result<u32, Error> {
-        let over =
+        let exhausted =
             || error(ErrorCode::FailedPrecondition, "this upload cannot be resumed any more; start a new upload");
-        self.epoch.checked_add(1).ok_or_else(over)
+        self.epoch.checked_add(1).ok_or_else(exhausted)
     }
 
-    /// Whether the file is there.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_whole/*=>is_complete*/(&self) -> bool {
         self.progress.sha256.is_some()
     }
 
-    /// What is stored according to its progress: chunks that have come since are behind it.
+    /// Returns the stored prefix as of the latest progress event. More chunks may follow it in the log.
     ///
     /// # Errors
-    /// `CORRUPT`: nobody can go on with it.
+    /// `CORRUPT` if the event lacks the state needed to resume the upload.
     pub(super) fn stored(&self) -> Result<Stored, Error> {
         let corrupt = || error(ErrorCode::Corrupt, "the upload's progress event lacks the state needed to resume it");
         let Progress { marks, chunks, hash, .. } = &self.progress;
@@ -84,7 +85,7 @@ impl History {
 }
 
 impl Stored {
-    /// Takes a chunk that is in the log at `offset`, and begins at the byte `at` of the file.
+    /// Extends the prefix with the chunk at log `offset`, which starts at file position `at`.
     pub(super) fn add(&mut self, offset: u64, at: u64, data: &Bytes) {
         let mut assembly = Assembly::new(self.mark.bytes);
         if let Some(data) = assembly.take(at, data) {
@@ -114,44 +115,44 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_begins_with_nothing_and_a_file_is_known_by_its_end() {
-        let begun = History::begin(7, &event(&Progress::default())).expect("it begins");
+    fn accepts_only_first_or_last_progress_event_as_id() {
+        let begun = History::begin(7, &event(&Progress::default())).expect("a valid first event");
         assert_eq!(begun.stored().map(|stored| stored.mark), Ok(mark(0, 8)));
         let whole = Progress { sha256: Some("abc".into()), ..progress(1, &[mark(0, 8), mark(5, 9)]) };
         assert!(History::begin(9, &event(&whole)).is_some_and(|file| file.is_whole()));
         let other = Event { r#type: "order".into(), ..event(&whole) };
-        for (what, event) in [
-            ("behind the end of the log", event(&progress(0, &[mark(5, i64::MAX as u64)]))),
-            ("on its way", event(&progress(1, &[mark(0, 8), mark(5, 9)]))),
-            ("a file that ends behind itself", event(&Progress { marks: vec![mark(0, 8), mark(5, 10)], ..whole })),
-            ("something else", other),
+        for (case, event) in [
+            ("past the end of the log", event(&progress(0, &[mark(5, i64::MAX as u64)]))),
+            ("intermediate progress", event(&progress(1, &[mark(0, 8), mark(5, 9)]))),
+            ("a file that ends after its last progress event", event(&Progress { marks: vec![mark(0, 8), mark(5, 10)], ..whole })),
+            ("another event type", other),
         ] {
-            assert_eq!(History::begin(9, &event), None, "{what}");
+            assert_eq!(History::begin(9, &event), None, "{case}");
         }
     }
 
     #[test]
-    fn only_what_the_log_can_bear_out_is_believed() {
-        let begun = History::begin(7, &event(&Progress::default())).expect("it begins");
+    fn ignores_progress_inconsistent_with_log() {
+        let begun = History::begin(7, &event(&Progress::default())).expect("a valid first event");
         let far = super::super::CHUNK_BYTES as u64 * 2 + 1;
-        for (what, forged) in [
-            ("behind its own offset", progress(1, &[mark(0, 8), mark(5, 21)])),
+        for (case, forged) in [
+            ("past its own offset", progress(1, &[mark(0, 8), mark(5, 21)])),
             ("before the upload's beginning", progress(1, &[mark(0, 7), mark(5, 9)])),
             ("another beginning", progress(1, &[mark(3, 8), mark(5, 9)])),
             ("more bytes than chunks can have", progress(2, &[mark(0, 8), mark(far, 10)])),
             ("more chunks than events", progress(3, &[mark(0, 8), mark(5, 10)])),
-            ("no hash to go on with", Progress { hash: String::new(), ..progress(1, &[mark(0, 8), mark(5, 9)]) }),
+            ("no hash state to resume from", Progress { hash: String::new(), ..progress(1, &[mark(0, 8), mark(5, 9)]) }),
         ] {
             let mut history = begun.clone();
             history.add(20, &forged.write());
-            assert_eq!(history, begun, "{what}");
+            assert_eq!(history, begun, "{case}");
         }
         let mut history = begun;
         history.add(20, b"no progress at all");
         history.add(20, &progress(1, &[mark(0, 8), mark(5, 20)]).write());
         assert_eq!((history.progress.bytes(), history.offset), (5, 20));
         assert_eq!(history.next_epoch(), Ok(1));
-        // It took over from one that got on meanwhile.
+        // A new writer reports stale progress, because its predecessor stored more in the meantime.
         let turn = Turn { epoch: 7, request: "a".into() };
         history.add(21, &Progress { turn, ..progress(0, &[mark(0, 8)]) }.write());
         assert_eq!((history.progress.bytes(), history.next_epoch()), (5, Ok(8)));

@@ -13,11 +13,11 @@ pub struct FileId {
 
 impl FileId {
     /// Parses an ID. Returns `None` if it is invalid.
-    pub fn read(text: &str) -> Option<FileId> {
+    pub fn read/*=>parse*/(text: &str) -> Option<FileId> {
         let [topic, partition, offset] = text.split('-').collect::<Vec<_>>()[..] else { return None };
         let id =
             FileId { topic: topic.parse().ok()?, partition: partition.parse().ok()?, offset: offset.parse().ok()? };
-        // One thing has one id.
+        // Accept only the canonical form, so that each file has exactly one ID.
         (id.to_string() == text).then_some(id)
     }
 }
@@ -28,21 +28,22 @@ impl fmt::Display for FileId {
     }
 }
 
-/// Whether this is the key of an upload's events: anybody may publish events of their types.
+/// Whether `key` has the form of an upload's key. Any client can publish events with the upload event types.
 pub(super) fn is_key(key: &str) -> bool {
     key.len() == 32 && key.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Producers of uploads: the registry counts its own from 1, and those of shards have the highest bit.
-const UPLOADS: u64 = 1 << 62;
+/// Marks the producer IDs of uploads. IDs from the registry count up from 1, and those of shards have the highest bit
+/// set.
+const UPLOADS/*=>UPLOAD_PRODUCER_BIT*/: u64 = 1 << 62;
 
-/// The producers of an upload's events: that of whoever writes to it, and that of the event which says that the file is there.
+/// Derives two producer IDs from an upload's key: one for its writers, and one for the file's announcement.
 pub(super) fn producers(key: &str) -> (u64, u64) {
-    let [writer, teller] = [key.get(..16), key.get(16..)].map(|half| {
+    let [writer, announcer] = [key.get(..16), key.get(16..)].map(|half| {
         let bits = half.and_then(|half| u64::from_str_radix(half, 16).ok()).unwrap_or_default();
         UPLOADS | bits & (UPLOADS - 1)
     });
-    (writer, teller)
+    (writer, announcer)
 }
 
 #[cfg(test)]
@@ -50,11 +51,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fuzz_ids_are_read_as_they_are_written() {
+    fn fuzz_file_id_round_trip() {
         let id = FileId { topic: 3, partition: 0, offset: 1 << 40 };
         assert_eq!(FileId::read(&id.to_string()), Some(id));
-        for wrong in ["", "1-2", "1-2-3-4", "1-2-x", "01-2-3", "+1-2-3", "1-2--3"] {
-            assert_eq!(FileId::read(wrong), None, "{wrong}");
+        for invalid in ["", "1-2", "1-2-3-4", "1-2-x", "01-2-3", "+1-2-3", "1-2--3"] {
+            assert_eq!(FileId::read(invalid), None, "{invalid}");
         }
         weft_fuzz::run(&[id.to_string().into_bytes()], |input| {
             let text = String::from_utf8_lossy(input);
@@ -65,9 +66,9 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_has_producers_of_its_own() {
-        let (writer, teller) = producers("ffffffffffffffff0123456789abcdef");
-        assert_eq!((writer, teller), ((1 << 63) - 1, 0x4123_4567_89ab_cdef));
+    fn derives_producer_ids_from_upload_key() {
+        let (writer, announcer) = producers("ffffffffffffffff0123456789abcdef");
+        assert_eq!((writer, announcer), ((1 << 63) - 1, 0x4123_4567_89ab_cdef));
         assert_ne!(writer, producers("fffffffffffffffe0123456789abcdef").0);
     }
 }

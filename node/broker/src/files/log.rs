@@ -13,42 +13,42 @@ use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
 use crate::sessions::polled::{PolledObserver, SubscriptionOpener, event};
 
-/// The types of these events.
+/// The event types of an upload.
 pub(super) const PROGRESS: &str = "dev.weft.file.progress";
 pub(super) const CHUNK: &str = "dev.weft.file.chunk";
 pub(super) const FILE: &str = "dev.weft.file";
-/// The header of a chunk that says at which byte of the file it begins.
-pub(super) const AT: &str = "weftfileoffset";
+/// The header that holds a chunk's position in the file, in bytes.
+pub(super) const AT/*=>FILE_OFFSET_HEADER*/: &str = "weftfileoffset";
 
-/// How long the next event may take that is in the log already.
+/// Timeout for reading an event that is already in the log.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Events of a partition, from an offset to the end that it has now.
-pub(super) struct Log {
+/// Reads a partition from an offset up to its end at the time of opening.
+pub(super) struct Log/*=>UploadLog*/ {
     observer: PolledObserver,
-    /// The node leaves.
+    /// Cancelled when the node shuts down.
     stop: CancellationToken,
 }
 
-/// All events from an offset on.
-pub(super) struct LogReader<'a> {
+/// The position at which an `UploadLog` starts reading.
+pub(super) struct LogReader/*=>LogPosition*/<'a> {
     pub(super) topic: &'a TopicRecord,
     pub(super) partition: u32,
     pub(super) offset: u64,
 }
 
 impl Log {
-    /// `of`: an upload's key, and the type of those of its events that are wanted (`None`: each); `None`: all events.
+    /// Opens a reader. `selector` restricts it to an upload's key and, optionally, to one event type.
     ///
     /// # Errors
-    /// Those of a subscription, as `OFFSET_TRIMMED`.
+    /// Any error of opening a subscription, such as `OFFSET_TRIMMED`.
     pub(super) async fn open(
         opener: &SubscriptionOpener,
         caller: &Caller,
         from: LogReader<'_>,
-        of: Option<(&str, Option<&str>)>,
+        selector: Option<(&str, Option<&str>)>,
     ) -> Result<Log, Error> {
-        let filter = match of {
+        let filter = match selector {
             Some((key, Some(kind))) => format!("key = {key} and type = {kind}"),
             Some((key, None)) => format!("key = {key}"),
             None => String::new(),
@@ -66,23 +66,23 @@ impl Log {
         Ok(Log { observer, stop: opener.sessions.inner.stop.clone() })
     }
 
-    /// The next one and its offset; `None` at the end.
+    /// Returns the next event and its offset, or `None` at the end.
     ///
     /// # Errors
-    /// The subscription has ended, or nothing comes of it.
+    /// Fails if the subscription has ended, or with `NOT_READY` after `READ_TIMEOUT`.
     pub(super) async fn next(&mut self) -> Result<Option<(u64, Event)>, Error> {
-        let seen = self.observer.read(1, 1, Instant::now() + READ_TIMEOUT, &self.stop).await?.pop();
-        match seen {
-            Some(seen) => Ok(Some((seen.offset, event(seen.record)?))),
+        let observed = self.observer.read(1, 1, Instant::now() + READ_TIMEOUT, &self.stop).await?.pop();
+        match observed {
+            Some(observed) => Ok(Some((observed.offset, event(observed.record)?))),
             None if self.observer.is_over() => Ok(None),
             None => Err(error(ErrorCode::NotReady, "this node timed out reading the upload; retry at another node")),
         }
     }
 
-    /// The next chunk: its offset, the byte of the file at which it begins, and its data.
+    /// Returns the next chunk's log offset, file position and data.
     ///
     /// # Errors
-    /// As of `next`.
+    /// As for `next`.
     pub(super) async fn next_chunk(&mut self) -> Result<Option<(u64, u64, Bytes)>, Error> {
         while let Some((offset, event)) = self.next().await? {
             if let Some((at, data)) = chunk(event) {
@@ -93,7 +93,7 @@ impl Log {
     }
 }
 
-/// The byte of the file at which a chunk begins, and its data. `None`: the event is none.
+/// Returns a chunk's file position and data, or `None` if the event is not a valid chunk.
 pub(super) fn chunk(event: Event) -> Option<(u64, Bytes)> {
     let at = event.headers.get(AT).filter(|_| event.r#type == CHUNK)?.parse().ok()?;
     Some((at, event.data))

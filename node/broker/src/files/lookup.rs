@@ -15,18 +15,18 @@ use super::window::Stored;
 use super::writer::superseded;
 use crate::sessions::polled::SubscriptionOpener;
 
-/// What the log has of an upload.
-pub(super) struct Found {
+/// An upload or file that was found in the log.
+pub(super) struct Found/*=>UploadLookup*/ {
     pub(super) topic: TopicRecord,
     pub(super) id: FileId,
     pub(super) history: History,
 }
 
 impl Found {
-    /// Reads how far it is, as its progress says.
+    /// Finds an upload or file, and replays its progress events.
     ///
     /// # Errors
-    /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
+    /// `NOT_FOUND` or `OFFSET_TRIMMED`. Also fails if its events cannot be read.
     pub(super) async fn read(opener: &SubscriptionOpener, caller: &Caller, id: FileId) -> Result<Found, Error> {
         let mut first_error = None;
         for topic in topics(opener, id).await?.into_iter().filter(|topic| id.partition < topic.partitions) {
@@ -46,14 +46,14 @@ impl Found {
         id: FileId,
         topic: TopicRecord,
     ) -> Result<Found, Error> {
-        let nothing = || not_found(id);
+        let missing = || not_found(id);
         let from = |offset| LogReader { topic: &topic, partition: id.partition, offset };
         let first = async { Log::open(opener, caller, from(id.offset), None).await?.next().await }.await;
         // The offset of an invented ID can be past the end of the partition.
         let first =
-            first.map_err(|error| if error.code() == ErrorCode::InvalidArgument { nothing() } else { error })?;
-        let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(nothing)?;
-        let mut history = History::begin(offset, &event).ok_or_else(nothing)?;
+            first.map_err(|error| if error.code() == ErrorCode::InvalidArgument { missing() } else { error })?;
+        let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(missing)?;
+        let mut history = History::begin(offset, &event).ok_or_else(missing)?;
         if !history.is_whole() {
             let mut log = Log::open(opener, caller, from(offset + 1), Some((&history.key, Some(PROGRESS)))).await?;
             while !history.is_whole()
@@ -65,10 +65,10 @@ impl Found {
         Ok(Found { topic, id, history })
     }
 
-    /// What is stored of it: as its progress says, and the chunks that have come since.
+    /// Returns the stored prefix of the file, including the chunks that follow the latest progress event.
     ///
     /// # Errors
-    /// Its events cannot be read.
+    /// Fails if the upload's events cannot be read.
     pub(super) async fn stored(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<Stored, Error> {
         let mut stored = self.history.stored()?;
         let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
@@ -79,10 +79,11 @@ impl Found {
         Ok(stored)
     }
 
-    /// Adds to `stored` what others have stored until the request of `turn` took over, at `offset`. The file may be whole then.
+    /// Adds to `stored` the chunks that earlier writers stored before the writer `turn` took over at log `offset`. They
+    /// may have completed the file.
     ///
     /// # Errors
-    /// `PRODUCER_FENCED`: another request did; its events cannot be read.
+    /// `PRODUCER_FENCED` if another request won the takeover. Also fails if the upload's events cannot be read.
     pub(super) async fn catch_up(
         &mut self,
         opener: &SubscriptionOpener,
@@ -106,7 +107,7 @@ impl Found {
         Err(error(ErrorCode::NotReady, "this node has not caught up with the upload's progress; retry at another node"))
     }
 
-    /// The file that it has become.
+    /// Converts a complete upload into its file.
     pub(super) fn file(self) -> StoredFile {
         let History { key, progress, offset, .. } = self.history;
         StoredFile { topic: self.topic, id: FileId { offset, ..self.id }, key, progress }

@@ -65,7 +65,7 @@ pub enum ResumedUpload {
     /// The upload continues at the requested offset.
     Upload(Box<FileUpload>),
     /// The upload has this many bytes, so the client must resume at that offset.
-    Elsewhere(u64),
+    Elsewhere/*=>OffsetMismatch*/(u64),
     /// The upload was already complete.
     File(Box<StoredFile>, Option<Receipt>),
 }
@@ -101,7 +101,7 @@ impl FileStore {
         let topic = sessions.topic(&topic.namespace, &topic.name).await?;
         may_publish(sessions, caller, &topic)?;
         let chunk_bytes = self.chunk_bytes(&topic)?;
-        // Said before the file comes, not behind it.
+        // Validate the groups to wait for before the client sends the file, not after.
         sessions.waits(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
         if sessions.inner.forward.view().registry.level() < TUS_METADATA_LEVEL {
             about.tus_metadata.clear();
@@ -123,7 +123,7 @@ impl FileStore {
     /// # Errors
     ///
     /// `NOT_FOUND` or `OFFSET_TRIMMED`. Also fails if the upload's events cannot be read.
-    pub async fn look(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
+    pub async fn look/*=>status*/(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
         let found = Found::read(&self.opener, caller, id).await?;
         if found.history.is_whole() {
             return Ok(UploadStatus::File(found.file().into()));
@@ -133,13 +133,13 @@ impl FileStore {
         Ok(UploadStatus::Upload { bytes: stored.mark.bytes, length, metadata: about })
     }
 
-    /// Returns an upload's progress. If it has all its bytes, first completes and announces the file where that has not happened,
-    /// for clients that take a full offset for success. A caller who may not publish changes nothing.
+    /// Returns an upload's progress. If all its bytes are stored, first completes and announces the file if necessary,
+    /// because some clients treat a full offset as success. Changes nothing if the caller may not publish.
     ///
     /// # Errors
     ///
-    /// As for [`FileStore::look`], [`FileStore::resume`] and [`FileStore::finish`].
-    pub async fn look_and_complete(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
+    /// As for [`FileStore::status`], [`FileStore::resume`] and [`FileStore::finish`].
+    pub async fn look_and_complete/*=>status_and_complete*/(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
         let status = self.look(caller, id).await?;
         let bytes = match &status {
             UploadStatus::Upload { bytes, length, .. } if *length == Some(*bytes) => *bytes,
@@ -177,18 +177,18 @@ impl FileStore {
         let mut found = Found::read(&self.opener, caller, id).await?;
         may_publish(&self.opener.sessions, caller, &found.topic)?;
         if !found.history.is_whole() {
-            // Said before the next piece comes, not behind the last one.
+            // Validate the groups to wait for before the client sends more data, not after the last byte.
             let groups = (handling.groups.as_slice(), handling.timeout_ms);
             self.opener.sessions.waits(caller, &found.topic, handling.ack, groups).await?;
             let chunk_bytes = self.chunk_bytes(&found.topic)?;
             let mut stored = found.stored(&self.opener, caller).await?;
-            // Whoever does not know how far it is disturbs nobody.
+            // A request with the wrong offset must not fence the current writer.
             if stored.mark.bytes != offset {
                 return Ok(ResumedUpload::Elsewhere(stored.mark.bytes));
             }
             let (writer, progress) = self.take_over(caller, &mut found, &mut stored).await?;
             if !found.history.is_whole() {
-                // The one before may have stored more until then.
+                // The previous writer may have stored more before it was fenced.
                 if stored.mark.bytes != offset {
                     return Ok(ResumedUpload::Elsewhere(stored.mark.bytes));
                 }
@@ -196,13 +196,13 @@ impl FileStore {
             }
         }
         let file = found.file();
-        // Its node may have died in between.
-        let is_told = file.is_told(&self.opener, caller).await?;
-        let told = if is_told { None } else { Some(file.tell(&self.opener.sessions, caller, handling).await?) };
-        Ok(ResumedUpload::File(file.into(), told))
+        // The node that completed the upload may have died before announcing the file.
+        let is_announced = file.is_told(&self.opener, caller).await?;
+        let receipt = if is_announced { None } else { Some(file.tell(&self.opener.sessions, caller, handling).await?) };
+        Ok(ResumedUpload::File(file.into(), receipt))
     }
 
-    /// Becomes the writer of an upload, and learns what is stored of it by then.
+    /// Fences the previous writer, and updates `stored` with the chunks that it stored before the fence.
     async fn take_over(
         &self,
         caller: &Caller,
@@ -257,10 +257,10 @@ impl FileStore {
         file.read(&self.opener, caller, range).await
     }
 
-    /// Bytes of a chunk in this topic.
+    /// Returns the chunk size for `topic`, in bytes.
     ///
     /// # Errors
-    /// It takes no files.
+    /// `FAILED_PRECONDITION` if the topic cannot store files.
     fn chunk_bytes(&self, topic: &TopicRecord) -> Result<usize, Error> {
         topic::chunk_bytes(topic, self.opener.sessions.schema_of(TopicId(topic.id)).is_some())
     }

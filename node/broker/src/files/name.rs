@@ -1,21 +1,21 @@
 //! Sanitizes file names, which come from untrusted clients and are used by others to store files.
 
-/// Bytes of a name, as most file systems have it.
+/// The name length limit of most file systems.
 const NAME_BYTES_MAX: usize = 255;
-/// That of a file without one.
+/// The fallback for an empty name.
 const UNNAMED: &str = "file";
 
 /// Returns the last component of a path, without control characters and short enough for a file system.
-pub fn cleaned(name: &str) -> String {
+pub fn cleaned/*=>sanitize_file_name*/(name: &str) -> String {
     let last = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    let kept: String = last.chars().filter(|c| !c.is_control() && !turns_text(*c)).collect();
-    let name = kept.trim().trim_end_matches('.');
+    let printable: String = last.chars().filter(|c| !c.is_control() && !turns_text(*c)).collect();
+    let name = printable.trim().trim_end_matches('.');
     let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].trim_end();
     if name.is_empty() { UNNAMED.to_owned() } else { name.to_owned() }
 }
 
-/// Characters that have text shown in another direction: with them `gpj.exe` looks like a picture.
-fn turns_text(c: char) -> bool {
+/// Whether `c` changes the text direction. Such characters can make `gpj.exe` look like an image.
+fn turns_text/*=>is_bidi_control*/(c: char) -> bool {
     matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_a_name_and_no_path() {
+    fn strips_paths_and_control_characters() {
         let cases = [
             ("report.pdf", "report.pdf"),
             ("../../etc/passwd", "passwd"),

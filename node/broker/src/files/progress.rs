@@ -11,9 +11,9 @@ use super::CHUNK_BYTES;
 use super::hash::Hash;
 use super::window::Stored;
 
-/// Places that an event has; with more, some in between are forgotten.
+/// Maximum number of marks in a progress event. Beyond it, intermediate marks are dropped.
 const MARKS_MAX: usize = 256;
-/// More than any upload comes to: a sum of two of them is a number still.
+/// Upper bound for sizes, offsets and counts, so that the sum of two cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX as u64;
 
 /// A file's metadata.
@@ -30,111 +30,114 @@ pub struct FileMetadata {
     pub tus_metadata: String,
 }
 
-/// A place in a file, and in the log.
+/// Maps a file position to a log offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
-    /// Bytes of the file before it.
+    /// The file position, in bytes.
     pub(super) bytes: u64,
-    /// Their chunks are before this offset, and those of all that follows are not.
+    /// The chunks of all earlier bytes are before this offset, and those of all later bytes are at or after it.
     pub(super) offset: u64,
 }
 
-/// Which request writes to an upload.
+/// Identifies the request that writes to an upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Turn {
-    /// That of the producer: greater than those of all requests before.
+    /// The producer epoch, which is higher than that of any earlier writer.
     pub(super) epoch: u32,
-    /// Tells two apart that take the same epoch at once: the partition stores the event of one of them.
+    /// A random ID that distinguishes two requests that claim the same epoch. The partition stores only one of their
+    /// events.
     pub(super) request: String,
 }
 
-/// The data of the event.
+/// The JSON payload of a progress event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Progress {
     #[serde(flatten)]
     pub(super) about: FileMetadata,
-    /// The size that was announced.
+    /// The declared file size, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) length: Option<u64>,
-    /// Chunks that are stored.
+    /// Number of stored chunks.
     pub(super) chunks: u64,
-    /// Where the upload was at some moments, from its beginning to now. None: it begins behind this event.
+    /// Checkpoints from the start of the file to the current position. Empty in the first event: the upload starts
+    /// right after it.
     pub(super) marks: Vec<Mark>,
     #[serde(default)]
     pub(super) turn: Turn,
-    /// Over the bytes so far: see [`super::hash::Hash`].
+    /// The encoded hash state over the stored bytes: see [`super::hash::Hash`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) hash: String,
-    /// Of the whole file; until then `None`.
+    /// The digest of the whole file. `None` until the upload is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) sha256: Option<String>,
 }
 
 impl Progress {
-    /// Reads what an event says.
+    /// Parses and validates a progress event's payload.
     ///
     /// # Errors
-    /// `CORRUPT`: somebody else has written it.
-    pub(super) fn read(data: &[u8]) -> Result<Progress, Error> {
-        let wrong = |wrong| error(ErrorCode::Corrupt, format!("cannot decode the upload's progress event: {wrong}"));
-        let progress: Progress = serde_json::from_slice(data).map_err(|error| wrong(error.to_string()))?;
+    /// `CORRUPT` if it is malformed, for example because a client published it.
+    pub(super) fn read/*=>decode*/(data: &[u8]) -> Result<Progress, Error> {
+        let corrupt = |reason| error(ErrorCode::Corrupt, format!("cannot decode the upload's progress event: {reason}"));
+        let progress: Progress = serde_json::from_slice(data).map_err(|error| corrupt(error.to_string()))?;
         let marks = &progress.marks;
         let in_order = marks.is_sorted_by(|one, next| one.bytes <= next.bytes && one.offset <= next.offset);
         let end = marks.last().map_or(0, |last| last.bytes.max(last.offset)).max(progress.chunks);
         if in_order && end <= NUMBER_MAX {
             Ok(progress)
         } else {
-            Err(wrong("its numbers are not valid for an upload".into()))
+            Err(corrupt("its numbers are not valid for an upload".into()))
         }
     }
 
-    pub(super) fn write(&self) -> Bytes {
-        serde_json::to_vec(self).expect("texts and numbers can be written").into()
+    pub(super) fn write/*=>encode*/(&self) -> Bytes {
+        serde_json::to_vec(self).expect("strings and numbers always serialize").into()
     }
 
-    /// Bytes of the file that are stored.
+    /// Returns the number of stored bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.marks.last().map_or(0, |mark| mark.bytes)
     }
 
-    /// Whether the log can have what an event at `offset` says: all chunks are before it, each at an offset of its own.
-    pub(super) fn is_borne_out(&self, offset: u64) -> bool {
+    /// Whether this progress is plausible for an event at `offset`: all chunks must precede the event, each at its own
+    /// offset.
+    pub(super) fn is_borne_out/*=>is_plausible_at*/(&self, offset: u64) -> bool {
         let (Some(first), Some(last)) = (self.marks.first(), self.marks.last()) else { return false };
         let fits = |pair: &[Mark]| {
             let bytes = pair[1].bytes - pair[0].bytes;
             let events = pair[1].offset - pair[0].offset;
             bytes <= events.saturating_mul(CHUNK_BYTES as u64)
         };
-        let goes_on = self.sha256.is_some() || Hash::read(&self.hash).is_some();
+        let has_hash = self.sha256.is_some() || Hash::read(&self.hash).is_some();
         let events = last.offset - first.offset;
-        goes_on && first.bytes == 0 && last.offset <= offset && self.chunks <= events && self.marks.windows(2).all(fits)
+        has_hash && first.bytes == 0 && last.offset <= offset && self.chunks <= events && self.marks.windows(2).all(fits)
     }
 
-    /// Notes how far the upload is.
-    pub(super) fn reach(&mut self, stored: &Stored) {
+    /// Records `stored` as the current position.
+    pub(super) fn reach/*=>advance_to*/(&mut self, stored: &Stored) {
         (self.chunks, self.hash) = (stored.chunks, stored.hash.write());
         self.mark(stored.mark);
     }
 
-    /// Notes a place.
+    /// Appends a mark, keeping at most `MARKS_MAX`.
     pub(super) fn mark(&mut self, mark: Mark) {
         if self.marks.last() == Some(&mark) {
             return;
         }
         if self.marks.len() >= MARKS_MAX {
-            // Not the first, which is where the file begins, and where it leaves the smallest gap.
-            let gap = |place: &usize| self.marks[place + 1].bytes - self.marks[place - 1].bytes;
-            if let Some(place) = (1..self.marks.len() - 1).min_by_key(gap) {
-                self.marks.remove(place);
+            // Drop the mark whose removal leaves the smallest gap, but never the first, which is the start of the file.
+            let gap = |index: &usize| self.marks[index + 1].bytes - self.marks[index - 1].bytes;
+            if let Some(index) = (1..self.marks.len() - 1).min_by_key(gap) {
+                self.marks.remove(index);
             }
         }
         self.marks.push(mark);
     }
 
-    /// The last mark that is not behind a byte of the file.
+    /// Returns the last mark at or before file position `bytes`.
     pub(super) fn mark_before(&self, bytes: u64) -> Option<Mark> {
-        let behind = self.marks.partition_point(|mark| mark.bytes <= bytes);
-        self.marks[..behind].last().copied()
+        let end = self.marks.partition_point(|mark| mark.bytes <= bytes);
+        self.marks[..end].last().copied()
     }
 }
 
@@ -143,16 +146,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_stay_few_and_lead_to_every_byte() {
+    fn marks_are_bounded_and_evenly_spread() {
         let mut progress = Progress::default();
-        for place in 0..10_000 {
-            progress.mark(Mark { bytes: place * 10, offset: place + 7 });
+        for index in 0..10_000 {
+            progress.mark(Mark { bytes: index * 10, offset: index + 7 });
         }
         assert!(progress.marks.len() <= MARKS_MAX);
         assert_eq!(progress.bytes(), 99_990);
         assert_eq!(progress.mark_before(0), Some(Mark { bytes: 0, offset: 7 }));
-        let mark = progress.mark_before(54_321).expect("there is one");
-        assert!(mark.bytes <= 54_321 && mark.bytes > 53_000, "they are spread evenly: {mark:?}");
+        let mark = progress.mark_before(54_321).expect("an earlier mark exists");
+        assert!(mark.bytes <= 54_321 && mark.bytes > 53_000, "marks are spread evenly: {mark:?}");
         assert_eq!(Progress::read(&progress.write()), Ok(progress));
     }
 

@@ -17,8 +17,8 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, Receipt, Retry};
 use crate::sessions::budget::EVENT_BYTES;
 use crate::sessions::{SessionManager, named};
 
-/// Before what was refused is published again.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+/// Delay before a rejected event is published again.
+pub(super) const PAUSE/*=>RETRY_DELAY*/: Duration = Duration::from_millis(50);
 
 /// The consumer groups that a file's announcement waits for, as in a publish.
 #[derive(Clone, Debug, Default)]
@@ -30,10 +30,10 @@ pub struct HandledWait {
     pub timeout_ms: u32,
 }
 
-/// Publishes the only event of a producer: whoever does so again gets the first one's receipt.
+/// Publishes `event` as the only event of `producer`, so that a repeated call returns the original receipt.
 ///
 /// # Errors
-/// It is not there, or nobody knows for too long.
+/// Fails if the event is rejected permanently, or if its outcome is still unknown at the publish deadline.
 pub(super) async fn store(
     sessions: &SessionManager,
     caller: &Caller,
@@ -49,37 +49,37 @@ pub(super) async fn store(
     let partition = PartitionId { topic: TopicId(topic.id), index: key_partition(topic, &event.key) };
     let wait_max = sessions.inner.config.publish_timeout;
     sessions.within_quota(caller, &topic.namespace, (packed.len(), wait_max), false).await?;
-    let room = sessions.inner.budget.clone().wait(EVENT_BYTES + packed.len()).await;
+    let permit = sessions.inner.budget.clone().wait(EVENT_BYTES + packed.len()).await;
     let mut publisher = sessions.inner.forward.publisher(caller.clone()).waits_for(groups);
     let until = sessions.inner.forward.publish_deadline();
     let receipt = loop {
         publisher.push(partition, packed.clone(), handling.ack, until, ());
-        match publisher.answers().await.pop().expect("it has answers when it returns").1 {
+        match publisher.answers().await.pop().expect("the result is never empty").1 {
             Ok(receipt) => break receipt,
             Err(error) if is_final(&error, until) => return Err(named(error, &topic.name)),
             Err(_) => sleep(PAUSE).await,
         }
     };
-    // What is stored takes no room here while groups are waited for.
-    drop(room);
+    // Release the memory before waiting for consumer groups.
+    drop(permit);
     match waits {
         Some(waits) => Ok(sessions.outcome(&waits, receipt).await.receipt),
         None => Ok(receipt),
     }
 }
 
-/// Uploads publish past `SessionManager::publish`: they ask here, with each event, whether their caller may.
+/// Checks the publish permission. Uploads bypass `SessionManager::publish`, so they call this for each event.
 ///
 /// # Errors
-/// As of `access::check`.
+/// As for `access::check`.
 pub(super) fn may_publish(sessions: &SessionManager, caller: &Caller, topic: &TopicRecord) -> Result<(), Error> {
     sessions.check(caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))
 }
 
-/// A batch of one event.
+/// Packs one event into a batch.
 ///
 /// # Errors
-/// The topic does not take it.
+/// Fails if the event is invalid or exceeds the topic's size limit.
 pub(super) fn pack(topic: &TopicRecord, event: &Event, now: Millis, producer: Producer) -> Result<Bytes, Error> {
     checks::event(event, topic.event_bytes_max)?;
     let mut packer = Packer::new(Limits { event_bytes: topic.event_bytes_max as usize, ..Limits::default() });
@@ -88,7 +88,7 @@ pub(super) fn pack(topic: &TopicRecord, event: &Event, now: Millis, producer: Pr
     packer.finish(Some((topic.id, partition)), Some(producer)).map_err(bad_batch)
 }
 
-/// Whether an event that was refused is given up. `until`: when it is in any case.
+/// Whether a failed publish must not be retried, because the error is permanent or the deadline `until` has passed.
 pub(super) fn is_final(error: &Error, until: Instant) -> bool {
     error.retry() == Retry::Never || error.code() == ErrorCode::DiskFull || Instant::now() >= until
 }

@@ -16,7 +16,7 @@ use super::store::HandledWait;
 use super::writer::Writer;
 use crate::sessions::SessionManager;
 
-/// After so many chunks it is written down how far the upload is: nobody has to read more of it to go on.
+/// Number of chunks between progress events, which limits how many chunks a resuming request must reread.
 const PROGRESS_CHUNKS: u64 = 32;
 
 /// An upload in progress on this node. If it is dropped, the client must resend the unflushed data.
@@ -24,17 +24,17 @@ pub struct FileUpload {
     id: FileId,
     progress: Progress,
     writer: Writer,
-    /// Over all that the writer has.
+    /// The hash of all bytes passed to `writer`.
     hash: Hash,
-    /// The next chunk.
-    filling: BytesMut,
-    /// Not 0.
+    /// The partial next chunk.
+    filling/*=>chunk_buffer*/: BytesMut,
+    /// Never 0.
     chunk_bytes: usize,
     _counted: GaugeGuard,
 }
 
 impl FileUpload {
-    /// Goes on behind what is stored. `chunk_bytes`: see [`super::topic::chunk_bytes`].
+    /// Continues after the writer's stored prefix. For `chunk_bytes`, see [`super::topic::chunk_bytes`].
     pub(super) fn new(id: FileId, progress: Progress, writer: Writer, chunk_bytes: usize) -> FileUpload {
         let uploads = writer.sessions.inner.metrics.uploads.clone();
         let hash = writer.stored().hash.clone();
@@ -69,7 +69,7 @@ impl FileUpload {
     /// # Errors
     ///
     /// `INVALID_ARGUMENT` if a different size was declared or more bytes are stored, `TOO_LARGE`, or a publish error.
-    pub async fn announce(&mut self, length: u64) -> Result<(), Error> {
+    pub async fn announce/*=>declare_length*/(&mut self, length: u64) -> Result<(), Error> {
         check_size(&self.writer.sessions, length)?;
         let conflict = match self.progress.length {
             Some(declared) if declared == length => return Ok(()),
@@ -85,7 +85,7 @@ impl FileUpload {
     }
 
     /// Adds metadata from the client, such as other form fields.
-    pub fn describe(&mut self, fields: &BTreeMap<String, String>) {
+    pub fn describe/*=>set_fields*/(&mut self, fields: &BTreeMap<String, String>) {
         self.progress.about.fields.clone_from(fields);
     }
 
@@ -124,15 +124,16 @@ impl FileUpload {
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.seal().await?;
         self.writer.flush().await?;
-        // It may wait for long until more comes, or for the others of its form.
+        // Free the buffer, because the upload may now be idle for long, waiting for more data or for the other files of
+        // its form.
         self.filling = BytesMut::new();
         Ok(())
     }
 
-    /// Stores the rest and says that the file is there: to all who subscribe to such events.
+    /// Stores the remaining bytes and announces the file.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: it is not as long as announced; why it cannot be stored.
+    /// `INVALID_ARGUMENT` if the size differs from the declared length, or a publish error.
     pub(super) async fn finish(mut self, handling: &HandledWait) -> Result<(StoredFile, Receipt), Error> {
         self.flush().await?;
         let bytes = self.bytes();
@@ -159,8 +160,8 @@ impl FileUpload {
             return Err(error(ErrorCode::InvalidArgument, message));
         }
         while !data.is_empty() {
-            let room = self.chunk_bytes - self.filling.len();
-            self.filling.extend_from_slice(&data.split_to(room.min(data.len())));
+            let free = self.chunk_bytes - self.filling.len();
+            self.filling.extend_from_slice(&data.split_to(free.min(data.len())));
             if self.filling.len() == self.chunk_bytes {
                 self.seal().await?;
                 self.filling.reserve(self.chunk_bytes);
@@ -169,7 +170,7 @@ impl FileUpload {
         Ok(())
     }
 
-    /// What has come becomes a chunk, once there is room for it.
+    /// Publishes the buffered bytes as a chunk, waiting for capacity if necessary.
     async fn seal(&mut self) -> Result<(), Error> {
         if self.filling.is_empty() {
             return Ok(());
@@ -187,7 +188,7 @@ impl FileUpload {
     }
 }
 
-/// Refuses a file of so many bytes, if that is too much.
+/// Rejects a file size above `events.file_bytes_max`.
 pub(super) fn check_size(sessions: &SessionManager, bytes: u64) -> Result<(), Error> {
     const LIMIT: &str = "events.file_bytes_max";
     let bytes_max = sessions.inner.config.file_bytes_max.as_u64();

@@ -8,132 +8,131 @@ use bytes::Bytes;
 use super::hash::Hash;
 use super::progress::Mark;
 
-/// Events under way: a partition remembers no more of one producer, and owners take no more at once.
+/// Maximum number of events in flight. A partition remembers no more batches per producer, and leaders accept no more
+/// at once.
 const EVENTS_MAX: usize = weft_cluster::forward::IN_FLIGHT_MAX;
 
-/// What is stored of a file.
+/// The prefix of a file that is known to be stored.
 #[derive(Clone, Default)]
-pub(super) struct Stored {
+pub(super) struct Stored/*=>StoredPrefix*/ {
     pub(super) mark: Mark,
     pub(super) chunks: u64,
-    /// Over its bytes.
+    /// The hash of the prefix.
     pub(super) hash: Hash,
 }
 
-/// Decides what is published, and again. `R`: what an event holds until it is stored.
+/// Decides which events to send and to retry. `R` is a reservation that each event holds until it is stored.
 pub(super) struct Window<R> {
     stored: Stored,
-    /// Where the last event is that is stored.
+    /// The log offset of the last stored event.
     offset: u64,
-    /// What follows it.
+    /// The events after the last stored one, in sequence order.
     events: VecDeque<Queued<R>>,
-    /// The number of the next event.
+    /// The sequence number of the next event.
     next: u64,
-    under_way: usize,
-    /// One was refused: it and those behind it go again once none is under way.
+    under_way/*=>in_flight*/: usize,
+    /// Set after a failure. Sending pauses until nothing is in flight, and then restarts at the first failed event.
     broken: bool,
 }
 
 /// A part of the file.
 pub(super) struct Chunk {
-    /// The byte behind its last.
+    /// The file position at which the chunk ends, exclusive.
     pub(super) end: u64,
-    /// Over the file up to there.
+    /// The hash of the file up to `end`.
     pub(super) hash: Hash,
 }
 
 struct Queued<R> {
     packed: Bytes,
-    /// `None`: it says how far the upload is.
+    /// `None` for a progress event.
     chunk: Option<Chunk>,
     state: State,
-    _room: R,
+    _room/*=>_reservation*/: R,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 enum State {
     Waiting,
     Sent,
-    /// At this offset.
+    /// Stored at this log offset.
     Stored(u64),
 }
 
 impl<R> Window<R> {
-    /// With nothing in it: the first event has the number 0.
+    /// Creates an empty window whose first event gets sequence number 0.
     pub(super) fn new() -> Window<R> {
         let stored = Stored::default();
         let events = VecDeque::new();
         Window { stored, offset: 0, events, next: 0, under_way: 0, broken: false }
     }
 
-    /// Chunks follow what others have stored.
-    pub(super) fn go_on(&mut self, stored: Stored) {
-        assert!(self.is_empty(), "chunks that are under way follow something else");
+    /// Continues after a prefix that earlier writers stored. The window must be empty.
+    pub(super) fn go_on/*=>resume_from*/(&mut self, stored: Stored) {
+        assert!(self.is_empty(), "cannot change the stored prefix while events are in flight");
         self.stored = stored;
     }
 
-    /// What is stored of the file.
     pub(super) fn stored(&self) -> &Stored {
         &self.stored
     }
 
-    /// Where the last event is that is stored.
+    /// Returns the log offset of the last stored event.
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Bytes of the file that it was given.
+    /// Returns the length of the file so far, including chunks that are not stored yet.
     pub(super) fn bytes(&self) -> u64 {
         let last = self.events.iter().rev().find_map(|event| event.chunk.as_ref());
         last.map_or(self.stored.mark.bytes, |chunk| chunk.end)
     }
 
-    /// Whether all that it was given is stored.
+    /// Whether all pushed events are stored.
     pub(super) fn is_empty(&self) -> bool {
         self.events.is_empty()
     }
 
-    /// Whether an event must wait.
     pub(super) fn is_full(&self) -> bool {
         self.events.len() >= EVENTS_MAX
     }
 
-    /// The number of the first event that is not known to be stored.
+    /// Returns the sequence number of the first event that is not known to be stored.
     pub(super) fn first(&self) -> u64 {
         self.next - self.events.len() as u64
     }
 
-    /// The number that the next event is packed with.
+    /// Returns the sequence number with which the next event must be packed.
     pub(super) fn next(&self) -> u64 {
         self.next
     }
 
-    /// Takes the next event.
-    pub(super) fn push(&mut self, packed: Bytes, chunk: Option<Chunk>, room: R) {
-        assert!(!self.is_full(), "the upload waits for room");
-        self.events.push_back(Queued { packed, chunk, state: State::Waiting, _room: room });
+    /// Queues the next event. The window must not be full.
+    pub(super) fn push(&mut self, packed: Bytes, chunk: Option<Chunk>, reservation: R) {
+        assert!(!self.is_full(), "pushed to a full window");
+        self.events.push_back(Queued { packed, chunk, state: State::Waiting, _room: reservation });
         self.next += 1;
     }
 
-    /// The next event that is to be published now, and its number.
+    /// Returns the next event that may be sent, with its sequence number, and marks it as in flight.
     pub(super) fn send(&mut self) -> Option<(u64, Bytes)> {
         if self.broken && self.under_way > 0 {
             return None;
         }
         self.broken = false;
-        let place = self.events.iter().position(|event| event.state == State::Waiting)?;
-        self.events[place].state = State::Sent;
+        let index = self.events.iter().position(|event| event.state == State::Waiting)?;
+        self.events[index].state = State::Sent;
         self.under_way += 1;
-        Some((self.first() + place as u64, self.events[place].packed.clone()))
+        Some((self.first() + index as u64, self.events[index].packed.clone()))
     }
 
-    /// The event of this number has its answer: the offset at which it is stored, or `None` if that is not known.
-    pub(super) fn answered(&mut self, number: u64, offset: Option<u64>) {
-        assert!(self.under_way > 0 && number >= self.first(), "each event that was sent is answered once");
+    /// Records the result for sequence `number`: the event's log offset, or `None` if it is not known to be stored.
+    pub(super) fn answered/*=>record_result*/(&mut self, number: u64, offset: Option<u64>) {
+        assert!(self.under_way > 0 && number >= self.first(), "each event that was sent has exactly one result");
         self.under_way -= 1;
         self.broken |= offset.is_none();
-        let place = (number - self.first()) as usize;
-        self.events[place].state = offset.map_or(State::Waiting, State::Stored);
+        let index = (number - self.first()) as usize;
+        self.events[index].state = offset.map_or(State::Waiting, State::Stored);
         while let Some(State::Stored(offset)) = self.events.front().map(|event| event.state) {
             self.offset = offset;
             if let Some(Chunk { end, hash }) = self.events.pop_front().and_then(|event| event.chunk) {
@@ -150,16 +149,17 @@ mod tests {
 
     const FILE_BYTES: usize = 100;
 
-    /// An event on its way: its writer, its number, and what it has of the file.
+    /// An event in flight: its writer's epoch, its sequence number and its payload.
     type Message = (u32, u64, Bytes);
 
-    /// A partition. Of the newest writer it takes each number once, and in order; of those before it nothing.
+    /// A model partition. It stores each sequence number of the newest writer once and in order, and rejects older
+    /// writers.
     #[derive(Default)]
     struct Log {
         events: Vec<Bytes>,
         writer: u32,
-        /// Where its events are.
-        taken: Vec<u64>,
+        /// The log offsets of the newest writer's events, by sequence number.
+        taken/*=>offsets*/: Vec<u64>,
     }
 
     impl Log {
@@ -177,7 +177,7 @@ mod tests {
             Some(self.taken[*number as usize])
         }
 
-        /// What readers find before an offset.
+        /// Reassembles the file from the events before offset `end`.
         fn read(&self, end: u64) -> (Stored, Vec<u8>) {
             let mut stored = Stored::default();
             let mut file = Vec::new();
@@ -191,15 +191,15 @@ mod tests {
         }
     }
 
-    /// One client after another goes on with an upload, each with bytes of its own.
+    /// Successive writers resume one upload, each with different file contents.
     struct World {
         log: Log,
         window: Window<()>,
         writer: u32,
-        /// What the file is when the writer of now is through.
+        /// The expected file once the current writer finishes.
         file: Vec<u8>,
-        under_way: Vec<Message>,
-        /// Nobody waits for them any more, and they come all the same.
+        under_way/*=>in_flight*/: Vec<Message>,
+        /// Events that their writer has stopped waiting for, but that still reach the log.
         late: Vec<Message>,
     }
 
@@ -209,7 +209,7 @@ mod tests {
             self.late.append(&mut self.under_way);
             self.window = Window::new();
             self.window.push(Bytes::new(), None, ());
-            let (number, packed) = self.window.send().expect("it says that it writes now");
+            let (number, packed) = self.window.send().expect("the takeover event is queued");
             let offset = self.log.store(&(self.writer, number, packed));
             self.window.answered(number, offset);
             let (stored, file) = self.log.read(self.window.offset() + 1);
@@ -218,8 +218,9 @@ mod tests {
             self.file.resize(FILE_BYTES, self.writer as u8);
         }
 
-        /// One of the events under way has its answer. It may be stored, or not, or later, and whether it is need not be known.
-        fn answer(&mut self, choice: u8) {
+        /// Completes one in-flight event. It is stored, lost or delayed, and the writer may not learn that it was
+        /// stored.
+        fn answer/*=>complete_one*/(&mut self, choice: u8) {
             let message = self.under_way.remove(usize::from(choice / 8) % self.under_way.len());
             let number = message.1;
             let mut offset = None;
@@ -254,7 +255,7 @@ mod tests {
         }
     }
 
-    /// Sends a file through a log where happens what `choices` say, then what should.
+    /// Uploads a file while injecting the faults that `choices` encodes, and then finishes without faults.
     fn check(choices: &[u8]) {
         let log = Log::default();
         let window = Window::new();
@@ -274,14 +275,14 @@ mod tests {
             }
             let mark = world.window.stored().mark;
             let (_, read) = world.log.read(mark.offset);
-            assert_eq!(read, world.file[..mark.bytes as usize], "what is told as stored is what is stored");
+            assert_eq!(read, world.file[..mark.bytes as usize], "the reported prefix matches the log");
         }
         world.arrive_late();
-        assert_eq!(world.log.read(world.log.events.len() as u64).1, world.file, "nothing comes between");
+        assert_eq!(world.log.read(world.log.events.len() as u64).1, world.file, "late events do not corrupt the file");
     }
 
     #[test]
-    fn fuzz_a_file_is_what_its_writers_were_told_whatever_becomes_of_its_events() {
+    fn fuzz_file_matches_reported_prefix_under_faults() {
         let mixed: Vec<u8> = (0..=255).collect();
         weft_fuzz::run(&[mixed, vec![7; 40], vec![1, 8, 4, 255, 5, 22, 6, 255, 12, 5, 4, 13, 3, 255]], check);
     }

@@ -25,29 +25,29 @@ use crate::sessions::budget::{EVENT_BYTES, Reservation};
 use crate::sessions::{SessionManager, named};
 
 /// Publishes the events of an upload.
-pub(super) struct Writer {
+pub(super) struct Writer/*=>UploadWriter*/ {
     pub(super) sessions: SessionManager,
     pub(super) caller: Caller,
     pub(super) topic: TopicRecord,
-    /// That of all events of the upload.
+    /// The key that all events of the upload share.
     pub(super) key: String,
     epoch: u32,
-    /// Each event holds its bytes of what this node publishes.
+    /// Each event holds a reservation in the node's publish budget.
     window: Window<Reservation>,
-    /// Names events by their numbers.
+    /// Tags each batch with its sequence number.
     publisher: BatchPublisher<u64>,
-    /// It is given up when nothing more is stored until then.
+    /// The writer fails if it makes no progress by this deadline.
     until: Instant,
 }
 
-/// What a writer is told when another one has come.
+/// The error for a writer that a newer one has fenced.
 pub(super) fn superseded() -> Error {
     let message = "another request has resumed this upload; send HEAD to get its current offset";
     error(ErrorCode::ProducerFenced, message)
 }
 
 impl Writer {
-    /// Writes to the upload of this key once its first event is stored, in place of those with smaller epochs.
+    /// Creates a writer for the upload with `key`. Its first stored event fences all writers with lower epochs.
     pub(super) fn new(
         sessions: &SessionManager,
         caller: &Caller,
@@ -67,36 +67,35 @@ impl Writer {
         }
     }
 
-    /// Chunks follow what is stored.
-    pub(super) fn go_on(&mut self, stored: Stored) {
+    /// Continues after a prefix that earlier writers stored.
+    pub(super) fn go_on/*=>resume_from*/(&mut self, stored: Stored) {
         self.window.go_on(stored);
     }
 
-    /// What is stored of the file.
     pub(super) fn stored(&self) -> &Stored {
         self.window.stored()
     }
 
-    /// Bytes of the file that it was given.
+    /// Returns the length of the file so far, including chunks that are not stored yet.
     pub(super) fn bytes(&self) -> u64 {
         self.window.bytes()
     }
 
-    /// Says how far the upload is, and where in the log that stands.
+    /// Publishes a progress event, waits until it is stored, and returns its log offset.
     ///
     /// # Errors
-    /// As of `flush`.
-    pub(super) async fn say(&mut self, progress: &Progress) -> Result<u64, Error> {
+    /// As for `flush`.
+    pub(super) async fn say/*=>commit_progress*/(&mut self, progress: &Progress) -> Result<u64, Error> {
         self.note(progress).await?;
         self.flush().await?;
         Ok(self.window.offset())
     }
 
-    /// Says how far the upload is, among its chunks.
+    /// Queues a progress event after the chunks written so far, without waiting for it to be stored.
     ///
     /// # Errors
-    /// As of `flush`.
-    pub(super) async fn note(&mut self, progress: &Progress) -> Result<(), Error> {
+    /// As for `flush`.
+    pub(super) async fn note/*=>queue_progress*/(&mut self, progress: &Progress) -> Result<(), Error> {
         let event = Event {
             r#type: PROGRESS.to_owned(),
             datacontenttype: "application/json".to_owned(),
@@ -106,10 +105,10 @@ impl Writer {
         self.put(event, None).await
     }
 
-    /// Publishes the next chunk of the file, once there is room for it. `hash`: over the file up to its end.
+    /// Publishes the next chunk, waiting for capacity if necessary. `hash` covers the file up to the chunk's end.
     ///
     /// # Errors
-    /// As of `flush`.
+    /// As for `flush`.
     pub(super) async fn write(&mut self, data: Bytes, hash: Hash) -> Result<(), Error> {
         let at = self.bytes();
         let chunk = Chunk { end: at + data.len() as u64, hash };
@@ -123,10 +122,10 @@ impl Writer {
         self.put(event, Some(chunk)).await
     }
 
-    /// Waits until all is stored.
+    /// Waits until all queued events are stored.
     ///
     /// # Errors
-    /// `PRODUCER_FENCED`: another one writes now; why it cannot be stored.
+    /// `PRODUCER_FENCED` if another writer has taken over, or a publish error.
     pub(super) async fn flush(&mut self) -> Result<(), Error> {
         while !self.window.is_empty() {
             self.advance().await?;
@@ -134,23 +133,24 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends what is under way, and waits until there are answers. Never resolves while nothing is. Cancel-safe.
-    pub(super) async fn answers(&mut self) -> Vec<(u64, Result<Receipt, Error>)> {
+    /// Drives the in-flight events and returns their next results. Never resolves if nothing is in flight. Cancel-safe.
+    pub(super) async fn answers/*=>next_results*/(&mut self) -> Vec<(u64, Result<Receipt, Error>)> {
         self.publisher.answers().await
     }
 
-    /// Takes answers, and publishes again what was refused.
+    /// Records results and retries the failed events.
     ///
     /// # Errors
-    /// As of `flush`.
-    pub(super) async fn answered(&mut self, answers: Vec<(u64, Result<Receipt, Error>)>) -> Result<(), Error> {
+    /// As for `flush`.
+    pub(super) async fn answered/*=>handle_results*/(&mut self, results: Vec<(u64, Result<Receipt, Error>)>) -> Result<(), Error> {
         let first = self.window.first();
         let mut refused = false;
         let mut failed = None;
-        for (number, outcome) in answers {
+        for (number, outcome) in results {
             if let Err(error) = &outcome {
                 refused = true;
-                // One that does not follow the last is as good as the one before it, which has an answer of its own.
+                // A sequence gap after an unstored event is only a consequence of that event's failure, which has its
+                // own result.
                 let follows = error.code() == ErrorCode::SequenceGap && number > self.window.first();
                 if !follows && failed.is_none() && is_final(error, self.until) {
                     failed = Some(self.told(error.clone()));
@@ -176,41 +176,41 @@ impl Writer {
         while self.window.is_full() {
             self.advance().await?;
         }
-        let room = self.room(EVENT_BYTES + event.data.len()).await?;
+        let reservation = self.room(EVENT_BYTES + event.data.len()).await?;
         if self.window.is_empty() {
             self.until = self.sessions.inner.forward.publish_deadline();
         }
         let event = Event { key: self.key.clone().into(), ..event };
         let producer = Producer { id: producers(&self.key).0, epoch: self.epoch, first_sequence: self.window.next() };
         let packed = pack(&self.topic, &event, self.sessions.inner.host.wall(), producer)?;
-        self.window.push(packed, chunk, room);
+        self.window.push(packed, chunk, reservation);
         self.send();
         Ok(())
     }
 
-    /// Waits until something under way has its answer.
+    /// Waits for at least one result, and handles it.
     async fn advance(&mut self) -> Result<(), Error> {
-        // After a failure nothing is.
+        // After a failure, nothing may be in flight.
         self.send();
         let answers = self.answers().await;
         self.answered(answers).await
     }
 
-    /// Waits for room in the quota and among all that this node publishes, and goes on with what is under way.
-    async fn room(&mut self, bytes: usize) -> Result<Reservation, Error> {
-        let mut room = self.sessions.inner.budget.reservation();
+    /// Waits for `bytes` of namespace quota and of the node's publish budget, while driving the in-flight events.
+    async fn room/*=>reserve*/(&mut self, bytes: usize) -> Result<Reservation, Error> {
+        let mut reservation = self.sessions.inner.budget.reservation();
         let namespace = &self.topic.namespace;
         let quota = self.sessions.quota(&self.caller, namespace, bytes, || false);
-        if quota == Ok(Duration::ZERO) && room.try_add(bytes) {
-            return Ok(room);
+        if quota == Ok(Duration::ZERO) && reservation.try_add(bytes) {
+            return Ok(reservation);
         }
         let mut permit = pin!(self.sessions.clone().room(self.caller.clone(), namespace.clone(), bytes, quota));
         loop {
             tokio::select! {
                 biased;
                 permit = &mut permit => {
-                    room.add(permit?);
-                    return Ok(room);
+                    reservation.add(permit?);
+                    return Ok(reservation);
                 }
                 answers = self.publisher.answers() => self.answered(answers).await?,
             }
@@ -226,11 +226,11 @@ impl Writer {
         }
     }
 
-    /// What a client is told of a failure.
-    fn told(&self, failure: Error) -> Error {
+    /// Converts a publish error into the error for the client.
+    fn told/*=>client_error*/(&self, failure: Error) -> Error {
         match failure.code() {
             ErrorCode::ProducerFenced => superseded(),
-            // Thousands of others have written there since.
+            // The partition has evicted this producer's state, because thousands of other producers have written since.
             ErrorCode::SequenceGap => {
                 let message = "the partition no longer tracks this request; send HEAD to get the upload's offset, and resume there";
                 error(ErrorCode::NotReady, message)

@@ -18,10 +18,10 @@ use weft_proto::v1::{Ack, Condition, Error};
 
 use super::Forwarder;
 
-/// Whose batches they are, and whom they are to wait for.
+/// The publisher of a batch, and the consumer groups that it waits for.
 pub(super) struct Origin {
     pub(super) caller: Caller,
-    /// With HANDLED: ids of groups; none: all.
+    /// The IDs of the groups to wait for with HANDLED. Empty means all groups.
     pub(super) groups: Vec<u32>,
 }
 
@@ -35,19 +35,18 @@ pub(crate) struct AppendOptions {
     pub(crate) sequencing: Sequencing,
 }
 
-/// A batch on its way to a node.
+/// A batch in flight to a node.
 pub(super) struct Attempt {
-    /// The node asked; `None`: there was no one to ask.
+    /// The node that the batch was sent to, or `None` if the attempt failed without sending it.
     pub(super) node: Option<NodeId>,
-    /// The owner that the view shows.
+    /// The shard leader according to the view.
     pub(super) owner: Option<Owner>,
-    pub(super) answer: BoxFuture<'static, Result<Appended, Error>>,
+    pub(super) answer/*=>response*/: BoxFuture<'static, Result<Appended, Error>>,
 }
 
 impl Forwarder {
-    /// Sends a batch to the owner, or to whom `redirect` names while the view has not changed since.
-    /// Returns the node asked, the owner that the view shows, and the future of the answer. Batches come to an owner
-    /// in the order of the calls.
+    /// Sends a batch to its shard leader, or to the node in `redirect` if the view still shows the leader that it
+    /// showed at the time of the redirect. Batches reach a leader in call order.
     pub(super) fn attempt(
         &self,
         origin: &Origin,
@@ -63,17 +62,18 @@ impl Forwarder {
         let node = redirect.map(|redirect| redirect.to).or(owner.map(|owner| owner.node));
         let shard = view.shard_of(partition);
         if let Some(shard) = shard.filter(|shard| !view.majority_has_room(*shard)) {
-            // Its owner would say so too, but one that stood still while its disk filled may not, or be none any more.
-            let answer = Box::pin(std::future::ready(Err(rejections::disk_full(&view, shard))));
-            return Attempt { node: None, owner, answer };
+            // Reject locally, because a leader that stalled while its disk filled may not respond, or may have lost its
+            // leadership.
+            let response = Box::pin(std::future::ready(Err(rejections::disk_full(&view, shard))));
+            return Attempt { node: None, owner, answer: response };
         }
         let (Some(node), Some(shard)) = (node, shard) else {
             let error = match view.owner_out_of_reach(partition) {
                 Some(owner) => rejections::out_of_reach(&view.name_of(owner)),
                 None => rejections::no_owner(partition),
             };
-            let answer = Box::pin(std::future::ready(Err(error)));
-            return Attempt { node: None, owner, answer };
+            let response = Box::pin(std::future::ready(Err(error)));
+            return Attempt { node: None, owner, answer: response };
         };
         let mut append = ForwardAppend {
             shard: shard.0,
@@ -91,11 +91,11 @@ impl Forwarder {
         };
         if node == view.me {
             self.inner.metrics.local.inc();
-            // Queued now, in the order of the calls.
+            // `append` queues the batch before its future is polled, which preserves call order.
             let outcome = tokio::time::timeout(timeout, self.inner.shards.append(&origin.caller, append));
-            let late = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
-            let answer = async move { outcome.await.unwrap_or_else(late) };
-            return Attempt { node: Some(node), owner, answer: Box::pin(answer) };
+            let timed_out = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
+            let response = async move { outcome.await.unwrap_or_else(timed_out) };
+            return Attempt { node: Some(node), owner, answer: Box::pin(response) };
         }
         self.inner.metrics.remote.inc();
         append.caller = origin.caller.to_wire();
@@ -112,20 +112,20 @@ impl Forwarder {
         timeout: Duration,
     ) -> Vec<PartitionStat> {
         let owners = self.by_owner(partitions).into_iter();
-        let ask = owners.map(|(node, partitions)| self.stats_of(caller, node, partitions, since, timeout));
-        futures::future::join_all(ask).await.into_iter().flatten().collect()
+        let requests = owners.map(|(node, partitions)| self.stats_of(caller, node, partitions, since, timeout));
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Returns only the sizes of partitions in bytes, which is cheap. Omits partitions whose leader did not respond.
     pub async fn sizes(&self, caller: &Caller, partitions: &[PartitionId], timeout: Duration) -> Vec<PartitionStat> {
-        let ask = self.by_owner(partitions).into_iter().map(|(node, partitions)| async move {
+        let requests = self.by_owner(partitions).into_iter().map(|(node, partitions)| async move {
             if node == self.inner.links.me().id {
                 return self.inner.shards.sizes(&partitions);
             }
-            let asked = PartitionStats { sizes: true, ..PartitionStats::default() };
-            self.ask_stats(caller, (node, &partitions), asked, timeout).await
+            let request = PartitionStats { sizes: true, ..PartitionStats::default() };
+            self.ask_stats(caller, (node, &partitions), request, timeout).await
         });
-        futures::future::join_all(ask).await.into_iter().flatten().collect()
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Returns end offsets and group cursors without waking quiescent shards. Omits partitions whose leader did not respond
@@ -161,28 +161,28 @@ impl Forwarder {
         timeout: Duration,
     ) -> Vec<PartitionStat> {
         if node == self.inner.links.me().id {
-            // Too late is as good as no answer, as it is from another node.
+            // Treat a local timeout like a missing response from another node.
             return tokio::time::timeout(timeout, self.inner.shards.stats(caller, &partitions, since))
                 .await
                 .unwrap_or_default();
         }
-        let asked = PartitionStats { since_ms: since.map(|since| since.0), ..PartitionStats::default() };
-        self.ask_stats(caller, (node, &partitions), asked, timeout).await
+        let request = PartitionStats { since_ms: since.map(|since| since.0), ..PartitionStats::default() };
+        self.ask_stats(caller, (node, &partitions), request, timeout).await
     }
 
-    /// Asks another node for what `asked` says of these partitions.
-    async fn ask_stats(
+    /// Requests the statistics of `partitions` from another node. `query` holds the other fields of the request.
+    async fn ask_stats/*=>remote_stats*/(
         &self,
         caller: &Caller,
         (node, partitions): (NodeId, &[PartitionId]),
-        asked: PartitionStats,
+        query: PartitionStats,
         timeout: Duration,
     ) -> Vec<PartitionStat> {
         let partitions = partitions.iter().map(|id| PartitionRef { topic: id.topic.0, partition: id.index }).collect();
-        let asked = PartitionStats { partitions, caller: caller.to_wire(), ..asked };
-        let request = control_request::Request::PartitionStats(asked);
+        let query = PartitionStats { partitions, caller: caller.to_wire(), ..query };
+        let request = control_request::Request::PartitionStats(query);
         match self.inner.links.ask(node, request, timeout).await {
-            Ok(Some(control_response::Response::PartitionStats(answer))) => answer.stats,
+            Ok(Some(control_response::Response::PartitionStats(response))) => response.stats,
             _ => Vec::new(),
         }
     }

@@ -24,8 +24,8 @@ impl Forwarder {
     pub async fn restore(&self, command: RestoreCommand, timeout: Duration) -> Result<RestoreProgress, Error> {
         let partition = PartitionId { topic: TopicId(command.topic), index: command.partition };
         let request = DeliverReply { restore: Some(command), ..DeliverReply::default() };
-        let ask = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
-        match self.ask_owner(partition, timeout, ask).await? {
+        let attempt = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
+        match self.ask_owner(partition, timeout, attempt).await? {
             Response::Restore(progress) => Ok(progress),
             _ => Err(unexpected()),
         }
@@ -39,8 +39,8 @@ impl Forwarder {
     pub async fn export(&self, query: ExportQuery, timeout: Duration) -> Result<PartitionExport, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let request = DeliverReply { export: Some(query), ..DeliverReply::default() };
-        let ask = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
-        match self.ask_owner(partition, timeout, ask).await? {
+        let attempt = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
+        match self.ask_owner(partition, timeout, attempt).await? {
             Response::Export(export) => Ok(export),
             _ => Err(unexpected()),
         }
@@ -52,9 +52,9 @@ impl Forwarder {
         } else {
             let timeout = until.saturating_duration_since(Instant::now());
             let body = vec![request.encode_to_vec().into()];
-            let answer = self.inner.links.request(owner, Lane::Deliver, body, timeout).await;
-            let answer = answer.map_err(|_| rejections::outcome_unknown("the shard leader did not respond"))?;
-            ControlResponse::decode(answer).ok().and_then(|answer| answer.response)
+            let reply = self.inner.links.request(owner, Lane::Deliver, body, timeout).await;
+            let reply = reply.map_err(|_| rejections::outcome_unknown("the shard leader did not respond"))?;
+            ControlResponse::decode(reply).ok().and_then(|reply| reply.response)
         };
         match response {
             Some(Response::Error(error)) => Err(error),

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 
-struct Waiting {
+struct Waiting/*=>CountedBatch*/ {
     packed: Bytes,
     held: Gauge,
 }
@@ -21,7 +21,7 @@ impl Drop for Waiting {
     }
 }
 
-/// The same batch, whose bytes are in `held` for as long as it, or a part of it, is somewhere.
+/// Wraps `packed` so that its size counts in `held` until the last clone or slice of it is dropped.
 pub(super) fn counted(packed: Bytes, held: &Gauge) -> Bytes {
     held.inc_by(packed.len() as i64);
     Bytes::from_owner(Waiting { packed, held: held.clone() })
@@ -32,14 +32,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_counts_once_until_its_last_part_is_gone() {
+    fn batch_counts_once_until_last_slice_is_dropped() {
         let held = Gauge::default();
         let batch = counted(Bytes::from_static(b"a batch"), &held);
         let other = batch.clone();
         let part = batch.slice(2..5);
         assert_eq!((&part[..], held.get()), (&b"bat"[..], 7));
         drop((batch, other));
-        assert_eq!(held.get(), 7, "a part is there");
+        assert_eq!(held.get(), 7, "a slice is still alive");
         drop(part);
         assert_eq!(held.get(), 0);
     }

@@ -26,13 +26,13 @@ use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFr
 
 use super::{Forwarder, buffered};
 
-/// Frames that wait for the subscriber, over all its shards.
+/// Maximum number of frames queued for a subscriber, across all its shards.
 const FRAMES_WAITING_MAX: usize = 64;
-/// What a request that waits for an owner costs beside its ranges, in ranges.
+/// The fixed cost of a queued request, in ranges. Its actual ranges are added to this.
 const REQUEST_RANGES: usize = 8;
 /// The largest cost of one client frame, if each of its ranges goes to another shard.
 const FRAME_RANGES_MAX: u32 = (ACK_RANGES_MAX + PARTITIONS_MAX as usize * REQUEST_RANGES) as u32;
-/// Frames between an owner on this node and the relay.
+/// Channel capacity between a local shard leader and the relay, in frames.
 const LOCAL_FRAMES_MAX: usize = 16;
 
 /// Specifies what to deliver to a subscriber.
@@ -50,8 +50,8 @@ pub struct DeliverySpec {
     pub consumer: u64,
     /// Initial credit per shard, in events for a group and in bytes for an observer.
     pub credit: u64,
-    /// For a group, the initial byte allowance per shard, as counted by [`room_of`].
-    pub room: u64,
+    /// For a group, the initial byte allowance per shard, as counted by [`allowance_cost`].
+    pub room/*=>allowance_bytes*/: u64,
     /// An observer's filter expression, or empty.
     pub filter: String,
     /// For an observer, the offset in each partition from which it may switch to a shared feed. `None` disables sharing.
@@ -64,18 +64,19 @@ pub struct DeliverySpec {
 
 /// The open delivery streams of one subscriber. Dropping the value aborts them.
 pub struct DeliveryStreams {
-    // Before the legs: one that is broken off must not see the end of its requests first, which is a leave.
+    // Must be dropped before `legs`: an aborted leg must not first see its request channel close, which means a
+    // graceful leave.
     _stop: DropGuard,
     legs: Vec<LegHandle>,
-    /// The leg of each partition.
+    /// Maps each partition to its index in `legs`.
     shards: BTreeMap<u32, usize>,
-    /// Ranges that may still wait for owners.
+    /// The budget for queued requests, in ranges.
     ranges: Arc<Semaphore>,
     pub(super) frames: mpsc::Receiver<(usize, deliver_response::Frame)>,
 }
 
 struct LegHandle {
-    /// `None` when the subscriber is leaving. What it costs bounds what waits.
+    /// `None` once the subscriber is leaving. The queue is bounded by `DeliveryStreams::ranges`.
     requests: Option<mpsc::UnboundedSender<Request>>,
     grants: Arc<Mutex<Grants>>,
     progress: Arc<Mutex<Progress>>,
@@ -83,20 +84,20 @@ struct LegHandle {
 
 type Requests = mpsc::UnboundedReceiver<Request>;
 
-/// What the owner of a shard is asked.
+/// A request for a shard leader.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per ack")]
 enum Request {
-    /// Look at the grants.
+    /// New credit or allowance is waiting in `Grants`.
     Granted,
-    /// An ack, a nack or an extend, with its place among those that wait.
-    Frame { frame: deliver_request::Frame, _place: OwnedSemaphorePermit },
+    /// An ack, nack or extend, with its share of the request budget.
+    Frame { frame: deliver_request::Frame, _place/*=>_permit*/: OwnedSemaphorePermit },
 }
 
-/// What the owner may send, on its way to it. More that is granted meanwhile goes with it, so that it takes no more memory.
+/// Credit and byte allowance not yet sent to the leader. Grants accumulate here, so that they need no queue memory.
 #[derive(Default)]
 struct Grants {
     credit: u64,
-    room: u64,
+    room/*=>allowance_bytes*/: u64,
 }
 
 impl Forwarder {
@@ -108,7 +109,7 @@ impl Forwarder {
         let mut shards = BTreeMap::<ShardId, BTreeMap<u32, u64>>::new();
         for (index, offset) in &spec.partitions {
             let partition = PartitionId { topic: spec.topic, index: *index };
-            // Topics exist only in a cluster that is founded: the shard is known.
+            // Topics exist only in a bootstrapped cluster, so the shard is known.
             if let Some(shard) = view.shard_of(partition) {
                 shards.entry(shard).or_default().insert(*index, *offset);
             }
@@ -121,9 +122,9 @@ impl Forwarder {
             let (requests, requests_out) = mpsc::unbounded_channel();
             let grants = Arc::<Mutex<Grants>>::default();
             by_partition.extend(partitions.keys().map(|index| (*index, legs.len())));
-            let room = i64::try_from(spec.room).unwrap_or(i64::MAX);
+            let allowance_bytes = i64::try_from(spec.room).unwrap_or(i64::MAX);
             let progress =
-                Progress { next: partitions, credit: spec.credit, room, acks: BTreeSet::new(), is_lost: false };
+                Progress { next: partitions, credit: spec.credit, room: allowance_bytes, acks: BTreeSet::new(), is_lost: false };
             let progress = Arc::new(Mutex::new(progress));
             legs.push(LegHandle { requests: Some(requests), grants: grants.clone(), progress: progress.clone() });
             let leg = Leg {
@@ -161,8 +162,8 @@ impl DeliveryStreams {
     pub fn request(&self, shard: usize, frame: deliver_request::Frame, ranges: usize) -> bool {
         let cost = u32::try_from(ranges + REQUEST_RANGES).unwrap_or(u32::MAX);
         let Some(requests) = &self.legs[shard].requests else { return false };
-        let Ok(place) = self.ranges.clone().try_acquire_many_owned(cost) else { return false };
-        requests.send(Request::Frame { frame, _place: place }).is_ok()
+        let Ok(permit) = self.ranges.clone().try_acquire_many_owned(cost) else { return false };
+        requests.send(Request::Frame { frame, _place: permit }).is_ok()
     }
 
     /// Whether `request` has capacity for the largest ack, nack or extend that a client can send next.
@@ -182,7 +183,7 @@ impl DeliveryStreams {
     }
 
     /// Lets a shard send more bytes of a group's events.
-    pub(crate) fn make_room(&self, shard: usize, bytes: u64) {
+    pub(crate) fn make_room/*=>grant_bytes*/(&self, shard: usize, bytes: u64) {
         self.add(shard, |grants| grants.room = grants.room.saturating_add(bytes));
     }
 
@@ -192,7 +193,7 @@ impl DeliveryStreams {
         let was_empty = grants.is_empty();
         add(&mut grants);
         if let Some(requests) = leg.requests.as_ref().filter(|_| was_empty && !grants.is_empty()) {
-            // A leg that has ended needs none.
+            // The send fails only if the leg has ended, and then it needs no grant.
             let _ = requests.send(Request::Granted);
         }
     }
@@ -218,8 +219,9 @@ impl DeliveryStreams {
         self.frames.try_recv().ok()
     }
 
-    /// Where each partition of an observer goes on behind the frames that have come. Those that it has not taken are `ready`.
-    pub(crate) fn reached(&self) -> BTreeMap<u32, u64> {
+    /// Returns an observer's next offset in each partition, after all frames received so far. That includes the frames
+    /// still buffered, which `ready` returns.
+    pub(crate) fn reached/*=>next_offsets*/(&self) -> BTreeMap<u32, u64> {
         self.legs.iter().flat_map(|leg| leg.progress.lock().next.clone()).collect()
     }
 }
@@ -230,21 +232,21 @@ impl Grants {
     }
 }
 
-/// What survives a change of the owner.
+/// The state of a leg that survives a leader change.
 struct Progress {
     /// Observers: the next offset of each partition.
     next: BTreeMap<u32, u64>,
-    /// What the owner may still send.
+    /// The leader's remaining credit.
     credit: u64,
-    /// The same in bytes, of a group; below 0 by the last event.
-    room: i64,
-    /// Acks that wait for their answer.
+    /// For a group, the leader's remaining byte allowance. The last event can take it below 0.
+    room/*=>allowance_bytes*/: i64,
+    /// The request IDs of unconfirmed acks.
     acks: BTreeSet<u64>,
-    /// The subscriber has crashed, which the leader is told after the last request.
+    /// The subscriber has crashed. The leave frame after the last request reports this to the leader.
     is_lost: bool,
 }
 
-/// The stream to the owner of one shard.
+/// A subscriber's stream to the leader of one shard, reopened when the leader changes.
 struct Leg {
     forward: Forwarder,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -259,14 +261,15 @@ impl Leg {
     async fn run(mut self, mut requests: Requests) {
         let mut pauses = 0u32;
         let mut hint = None;
-        // With no more requests to come, the subscriber has left.
+        // A closed and drained request channel means that the subscriber has left.
         while !(requests.is_closed() && requests.is_empty()) {
-            if let Some(fan) = self.shared_feed() {
-                if !self.follow(&fan, &mut requests).await {
+            if let Some(feed) = self.shared_feed() {
+                if !self.follow(&feed, &mut requests).await {
                     return;
                 }
-                // It fell behind. A feed that began there would read all that it has missed for each part that it takes.
-                self.spec.live_from = Some(fan.ends());
+                // The observer fell behind, so it must catch up on its own stream first. A shared feed that started at
+                // its position would reread the whole backlog for each part that the observer consumes.
+                self.spec.live_from = Some(feed.ends());
                 continue;
             }
             let node = hint.take().or_else(|| self.owner());
@@ -297,8 +300,9 @@ impl Leg {
         self.view.borrow().owner_of(partition).map(|owner| owner.node)
     }
 
-    /// Relays until the stream ends; returns the owner that it names at the end.
-    async fn serve(&self, node: NodeId, requests: &mut Requests) -> Option<NodeId> {
+    /// Opens a stream to `node` and relays it until it ends. Returns the leader that the final frame redirects to, if
+    /// any.
+    async fn serve/*=>run_stream*/(&self, node: NodeId, requests: &mut Requests) -> Option<NodeId> {
         self.forward.inner.metrics.deliver_opens.inc();
         let open = self.open();
         let view = self.forward.view();
@@ -310,7 +314,7 @@ impl Leg {
                 gone = self.relay_local(&mut from_owner) => gone,
                 () = async {
                     self.forward.inner.shards.deliver(node, &self.spec.caller, open, from_here, to_here).await;
-                    // What it said at last is still to be read.
+                    // Let the relay drain the leader's last frames.
                     std::future::pending().await
                 } => None,
                 () = self.request_local(requests, to_owner) => None,
@@ -344,7 +348,7 @@ impl Leg {
                         }
                     }
                     if last {
-                        // The owner ends the stream.
+                        // Wait for the leader to close the stream.
                         std::future::pending::<()>().await;
                     }
                 }
@@ -352,15 +356,16 @@ impl Leg {
             tokio::select! { biased; gone = relay => gone, () = request => None, () = self.lost(node) => None }
         };
         if let Some(error) = gone.as_ref().filter(|error| error.code() == ErrorCode::OffsetTrimmed) {
-            // Whoever owns it next does not have it either. One that has gone does not want to know.
+            // No later leader has these events either, so report the error. The send fails only if the subscriber is
+            // gone.
             let _ = self.frames.send((self.index, deliver_response::Frame::Gone(error.clone()))).await;
         }
         let owner = gone.map_or(0, |error: Error| error.owner);
         (owner != 0).then_some(NodeId(owner)).filter(|owner| *owner != node && view.usable(*owner))
     }
 
-    /// Resolves when the stream's owner is held for dead, or another one is known. Nothing else may end a stream into a
-    /// black hole for long.
+    /// Resolves when `node` is declared dead or a newer leader is announced. Without this, a stream to a silent node
+    /// could hang for a long time.
     async fn lost(&self, node: NodeId) {
         let announced = |view: &ClusterView| {
             let index = *self.lock().next.keys().next()?;
@@ -385,7 +390,8 @@ impl Leg {
         None
     }
 
-    /// Passes on what an owner has sent. `Break`: its stream is over, with what it has said of that.
+    /// Passes a leader's frame to the subscriber. Returns `Break` when the stream should end, with the leader's error,
+    /// if any.
     async fn relay(&self, response: DeliverResponse) -> ControlFlow<Option<Error>> {
         let frame = match response.frame {
             Some(deliver_response::Frame::Gone(error)) => return ControlFlow::Break(Some(error)),
@@ -411,13 +417,13 @@ impl Leg {
                 }
             }
             if last {
-                // The owner ends the stream.
+                // Wait for the leader to close the stream.
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// What the owner is to be told next, and whether it is the last: after all else, a leave.
+    /// Waits for the next frames to send to the leader. The flag is true for the final frame, which is a leave.
     async fn request(&self, requests: &mut Requests) -> (Vec<deliver_request::Frame>, bool) {
         match requests.recv().await {
             Some(Request::Granted) => (self.granted(), false),
@@ -433,14 +439,14 @@ impl Leg {
         }
     }
 
-    /// Takes the grants that there are, and notes them.
+    /// Moves the pending grants into `progress`, and returns the frames that announce them.
     fn granted(&self) -> Vec<deliver_request::Frame> {
-        let Grants { credit, room } = std::mem::take(&mut *self.grants.lock());
+        let Grants { credit, room: bytes } = std::mem::take(&mut *self.grants.lock());
         let mut progress = self.lock();
         progress.credit = progress.credit.saturating_add(credit);
-        progress.room = progress.room.saturating_add(i64::try_from(room).unwrap_or(i64::MAX));
+        progress.room = progress.room.saturating_add(i64::try_from(bytes).unwrap_or(i64::MAX));
         let credit = (credit > 0).then_some(deliver_request::Frame::Credit(credit));
-        credit.into_iter().chain((room > 0).then_some(deliver_request::Frame::Room(room))).collect()
+        credit.into_iter().chain((bytes > 0).then_some(deliver_request::Frame::Room(bytes))).collect()
     }
 
     fn open(&self) -> DeliverOpen {
@@ -462,11 +468,13 @@ impl Leg {
         }
     }
 
-    /// Passes a frame on to the subscriber, once there is room, and notes the progress. False when nobody reads.
-    /// Both or neither: the stream may end while this waits, and a frame that was noted and not passed on would be
-    /// skipped for ever.
+    /// Waits for queue capacity, then passes a frame to the subscriber and records the progress. Returns false if the
+    /// subscriber is gone.
+    ///
+    /// The two steps are atomic. The future can be dropped while it waits, and a frame that was recorded but not passed
+    /// on would be skipped permanently.
     async fn pass(&self, frame: deliver_response::Frame) -> bool {
-        let Ok(room) = self.frames.reserve().await else { return false };
+        let Ok(permit) = self.frames.reserve().await else { return false };
         let mut progress = self.lock();
         match &frame {
             deliver_response::Frame::Deliveries(frame) => {
@@ -480,12 +488,12 @@ impl Leg {
             deliver_response::Frame::Ack(answer) => drop(progress.acks.remove(&answer.request_id)),
             _ => {}
         }
-        // Before the lock is free: whoever sees the progress finds the frame, too.
-        room.send((self.index, frame));
+        // Send under the lock, so that a reader of the progress also finds the frame.
+        permit.send((self.index, frame));
         true
     }
 
-    /// Answers the acks that the stream's end left open. False when nobody reads.
+    /// Fails the acks that were unconfirmed when the stream ended. Returns false if the subscriber is gone.
     async fn fail_acks(&self) -> bool {
         let acks = std::mem::take(&mut self.lock().acks);
         for request_id in acks {
@@ -500,18 +508,18 @@ impl Leg {
         true
     }
 
-    async fn refuse(&self, request_id: u64, error: Error) -> bool {
+    async fn refuse/*=>reject_ack*/(&self, request_id: u64, error: Error) -> bool {
         let refused = vec![AckRefusal { range: None, error: Some(error) }];
         let frame = deliver_response::Frame::Ack(AckAnswer { request_id, refused });
         self.frames.send((self.index, frame)).await.is_ok()
     }
 
-    /// Waits before the next try: for a while, or until the view shows another owner than the one tried.
-    /// False when nobody reads.
+    /// Waits for `pause`, or until the view shows a leader other than `tried`. Returns false if the subscriber is gone
+    /// or the node is shutting down.
     async fn wait(&mut self, pause: Duration, tried: Option<NodeId>, requests: &mut Requests) -> bool {
         self.forward.inner.metrics.deliver_waiting.inc();
         let mut sleep = std::pin::pin!(tokio::time::sleep(pause));
-        let reads = loop {
+        let is_open = loop {
             tokio::select! {
                 biased;
                 () = &mut sleep => break true,
@@ -534,11 +542,11 @@ impl Leg {
             }
         };
         self.forward.inner.metrics.deliver_waiting.dec();
-        reads
+        is_open
     }
 
-    /// A request while there is no owner: credit counts, an ack is refused, the rest has no one to go to.
-    async fn request_unserved(&self, request: Request) -> bool {
+    /// Handles a request while there is no stream: records grants, rejects acks, and drops everything else.
+    async fn request_unserved/*=>handle_without_leader*/(&self, request: Request) -> bool {
         match request {
             Request::Frame { frame: deliver_request::Frame::Ack(ack), .. } if ack.request_id != 0 => {
                 let partition = ack.ranges.first().map_or(0, |range| range.partition);
@@ -564,7 +572,7 @@ pub fn end_of(frame: &PackedFrame) -> u64 {
 }
 
 /// Returns the bytes that deliveries count against their consumer's allowance.
-pub fn room_of(deliveries: &[Delivery]) -> u64 {
-    let room_of = |delivery: &Delivery| weft_shard::room_of(u32::try_from(delivery.event.len()).unwrap_or(u32::MAX));
-    deliveries.iter().map(|delivery| u64::from(room_of(delivery))).sum()
+pub fn room_of/*=>allowance_cost*/(deliveries: &[Delivery]) -> u64 {
+    let cost = |delivery: &Delivery| weft_shard::room_of(u32::try_from(delivery.event.len()).unwrap_or(u32::MAX));
+    deliveries.iter().map(|delivery| u64::from(cost(delivery))).sum()
 }

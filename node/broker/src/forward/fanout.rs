@@ -1,7 +1,7 @@
 //! Feeds shared by this node's observers, so that a shard leader sends each batch to the node only once.
 //!
-//! An observer reads from the owner itself until it has come to where the shared feed is, and again when it falls out of what
-//! the feed still holds: a slow one costs the others nothing.
+//! An observer uses its own stream until it catches up with the shared feed, and again if it falls out of the feed's
+//! buffer. A slow observer therefore never delays the others.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,26 +19,26 @@ use weft_telemetry::GaugeGuard;
 use super::ring::{Found, Ring};
 use super::{DeliverySpec, Forwarder};
 
-/// Bytes that all shared feeds hold, each its share within bounds.
+/// Total buffer size of all shared feeds. Each feed gets an equal share, clamped to the two limits below.
 const HELD_BYTES_MAX: usize = 128 << 20;
 const FEED_BYTES_MIN: usize = 256 << 10;
 const FEED_BYTES_MAX: usize = 8 << 20;
-/// Bytes that an owner may send ahead.
+/// The credit that a feed grants its shard leader, in bytes.
 const CREDIT: u64 = 1 << 20;
 
-/// What a feed is of: partitions of a topic that are on one shard.
+/// Identifies a feed: a topic, and partitions of it that are on one shard.
 type Key = (TopicId, Vec<u32>);
 
 /// The shared feeds of this node.
 #[derive(Default)]
-pub(super) struct Fans {
+pub(super) struct Fans/*=>SharedFeeds*/ {
     running: Mutex<BTreeMap<Key, Weak<Fan>>>,
-    /// Each task that fills a feed holds a clone, so its references count them.
+    /// Each task that fills a feed holds a clone, so the reference count gives the number of feeds.
     feeding: Arc<()>,
 }
 
-/// One of them; it ends with its last observer.
-pub(super) struct Fan {
+/// A shared feed. It stops when its last observer drops it.
+pub(super) struct Fan/*=>SharedFeed*/ {
     topic: TopicId,
     ring: Mutex<Ring>,
     grown: watch::Sender<()>,
@@ -53,30 +53,31 @@ struct Member {
 }
 
 impl Forwarder {
-    /// Whether an observer that is at `next` may go on with a shared feed.
+    /// Whether an observer at the offsets `next` can switch to a shared feed.
     pub(super) fn may_share(&self, topic: TopicId, next: &BTreeMap<u32, u64>) -> bool {
         let key = (topic, next.keys().copied().collect::<Vec<u32>>());
-        let fan = self.inner.fans.running.lock().get(&key).and_then(Weak::upgrade);
-        fan.is_none_or(|fan| fan.ring.lock().covers(next))
+        let shared = self.inner.fans.running.lock().get(&key).and_then(Weak::upgrade);
+        shared.is_none_or(|shared| shared.ring.lock().covers(next))
     }
 
-    /// The shared feed of these partitions, if an observer that is at `next` may go on with it. Without one, it begins there.
+    /// Returns the shared feed of these partitions if it covers the offsets `next`. If there is no feed, starts one at
+    /// `next`.
     pub(super) fn shared_feed(&self, topic: TopicId, next: &BTreeMap<u32, u64>) -> Option<Arc<Fan>> {
         let key = (topic, next.keys().copied().collect::<Vec<u32>>());
         let mut running = self.inner.fans.running.lock();
-        if let Some(fan) = running.get(&key).and_then(Weak::upgrade) {
-            return fan.ring.lock().covers(next).then(|| fan.clone());
+        if let Some(shared) = running.get(&key).and_then(Weak::upgrade) {
+            return shared.ring.lock().covers(next).then(|| shared.clone());
         }
         let stop = CancellationToken::new();
-        let fan = Arc::new(Fan {
+        let shared = Arc::new(Fan {
             topic,
             ring: Mutex::new(Ring::new(next, self.inner.metrics.shared_feed_bytes.clone())),
             grown: watch::Sender::new(()),
             members: Mutex::default(),
             _stop: stop.clone().drop_guard(),
         });
-        running.retain(|_, fan| fan.strong_count() > 0);
-        running.insert(key, Arc::downgrade(&fan));
+        running.retain(|_, shared| shared.strong_count() > 0);
+        running.insert(key, Arc::downgrade(&shared));
         let spec = DeliverySpec {
             caller: Caller::node(&self.inner.links.me().name),
             topic,
@@ -90,19 +91,19 @@ impl Forwarder {
             shared: true,
             name: String::new(),
         };
-        let feeding = feed(self.clone(), spec, Arc::downgrade(&fan));
+        let feeding = feed(self.clone(), spec, Arc::downgrade(&shared));
         self.inner.tasks.spawn("shared feed", async move {
             stop.run_until_cancelled(feeding).await;
         });
-        Some(fan)
+        Some(shared)
     }
 
     /// Returns the observers that read a topic through this node's shared feeds.
     pub fn feed_members(&self, topic: TopicId) -> Vec<FeedMember> {
-        let fans: Vec<Arc<Fan>> = self.inner.fans.running.lock().values().filter_map(Weak::upgrade).collect();
+        let feeds: Vec<Arc<Fan>> = self.inner.fans.running.lock().values().filter_map(Weak::upgrade).collect();
         let mut all = Vec::new();
-        for fan in fans.into_iter().filter(|fan| fan.topic == topic) {
-            for Member { member, since_ms, next } in fan.members.lock().values() {
+        for shared in feeds.into_iter().filter(|shared| shared.topic == topic) {
+            for Member { member, since_ms, next } in shared.members.lock().values() {
                 all.extend(next.iter().map(|(partition, next)| {
                     let stat = ObserverStat {
                         member: Some(member.clone()),
@@ -118,41 +119,41 @@ impl Forwarder {
     }
 }
 
-/// Fills a feed until its last observer has gone.
-async fn feed(forward: Forwarder, spec: DeliverySpec, fan: Weak<Fan>) {
+/// Fills a feed until its last observer leaves.
+async fn feed(forward: Forwarder, spec: DeliverySpec, shared: Weak<Fan>) {
     let feeding = forward.inner.fans.feeding.clone();
     let _counted = GaugeGuard::new(&forward.inner.metrics.shared_feeds);
     let mut deliveries = forward.deliver(&spec);
     while let Some((shard, frame)) = deliveries.next().await {
-        let Some(fan) = fan.upgrade() else { return };
+        let Some(shared) = shared.upgrade() else { return };
         if let deliver_response::Frame::Packed(frame) = frame
             && let Ok(header) = Header::read(&frame.packed)
         {
             deliveries.grant(shard, frame.packed.len() as u64);
             let feeds = Arc::strong_count(&feeding) - 1;
             let bytes_max = (HELD_BYTES_MAX / feeds).clamp(FEED_BYTES_MIN, FEED_BYTES_MAX);
-            let mut ring = fan.ring.lock();
+            let mut ring = shared.ring.lock();
             ring.begin_at(frame.partition, header.base_offset);
             ring.push(frame.partition, header.end_offset(), frame.packed, bytes_max);
             drop(ring);
-            fan.grown.send_replace(());
+            shared.grown.send_replace(());
         }
     }
 }
 
 impl Fan {
-    /// Changes when there is more.
-    pub(super) fn news(&self) -> watch::Receiver<()> {
+    /// Returns a receiver that is notified when the feed grows.
+    pub(super) fn news/*=>subscribe*/(&self) -> watch::Receiver<()> {
         self.grown.subscribe()
     }
 
-    /// How far it has come.
+    /// Returns the feed's end offset in each partition.
     pub(super) fn ends(&self) -> BTreeMap<u32, u64> {
         self.ring.lock().ends()
     }
 
-    /// The next batch for an observer that is at `next`: its partition, and the batch with its end. Partitions take turns, and
-    /// `last` had the one before.
+    /// Looks up the next batch for an observer at the offsets `next`. Partitions are tried round-robin, starting after
+    /// `last`.
     pub(super) fn find(&self, next: &BTreeMap<u32, u64>, last: u32) -> Option<(u32, Found)> {
         let ring = self.ring.lock();
         let turns = next.range((Bound::Excluded(last), Bound::Unbounded)).chain(next.range(..=last));
@@ -160,23 +161,23 @@ impl Fan {
         found.into_iter().find(|(_, found)| *found != Found::Nothing)
     }
 
-    /// Lists an observer until the guard drops.
-    pub(super) fn enter(self: &Arc<Fan>, member: GroupMember, since_ms: i64, next: &BTreeMap<u32, u64>) -> FeedCursor {
+    /// Registers an observer for listings until the returned cursor is dropped.
+    pub(super) fn enter/*=>register*/(self: &Arc<Fan>, member: GroupMember, since_ms: i64, next: &BTreeMap<u32, u64>) -> FeedCursor {
         let id = member.consumer;
         self.members.lock().insert(id, Member { member, since_ms, next: next.clone() });
         FeedCursor { fan: self.clone(), id }
     }
 }
 
-/// An observer's place at a shared feed.
+/// An observer's registration and position in a shared feed.
 pub(super) struct FeedCursor {
-    fan: Arc<Fan>,
+    fan/*=>feed*/: Arc<Fan>,
     id: u64,
 }
 
 impl FeedCursor {
-    /// Notes how far the observer is.
-    pub(super) fn moved(&self, partition: u32, next: u64) {
+    /// Records the observer's next offset in `partition`.
+    pub(super) fn moved/*=>advance*/(&self, partition: u32, next: u64) {
         if let Some(member) = self.fan.members.lock().get_mut(&self.id) {
             member.next.insert(partition, next);
         }

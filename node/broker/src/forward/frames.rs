@@ -20,35 +20,36 @@ use weft_link::{Lane, LinkError, Links, Parts};
 use weft_proto::internal::v1::{ForwardAnswer, ForwardAppend, forward_answer};
 use weft_proto::v1::{Ack, Error, ErrorCode};
 
-/// The link protocol from which on a frame may have several batches.
-const SEVERAL_SINCE: u32 = 2;
-/// Batches share a frame up to so many bytes. All but the first are copied for that; a larger one is worth a frame of its own.
+/// The first link protocol version that allows several batches in a frame.
+const SEVERAL_SINCE/*=>MULTI_BATCH_PROTOCOL_MIN*/: u32 = 2;
+/// Maximum size of a frame with several batches. Sharing a frame copies all batches but the first, so large ones go
+/// alone.
 const SHARED_BYTES_MAX: usize = 32 << 10;
-/// Batches that are put into frames at one time.
+/// Maximum number of batches that the sender task packs into frames in one iteration.
 const BATCHES_PER_TURN: usize = 1_024;
 /// Field number of `packed` in `ForwardAppend`.
 const PACKED_FIELD: u32 = 6;
 
 type Outcome = Result<Appended, Error>;
 
-/// The way to owners on other nodes.
-pub(super) struct Frames {
-    /// Its bytes are counted by whoever publishes, until they have an answer.
+/// The queue of batches for shard leaders on other nodes.
+pub(super) struct Frames/*=>FrameQueue*/ {
+    /// Bounded indirectly: publishers hold a memory reservation for each batch until its result arrives.
     queue: mpsc::UnboundedSender<Frame>,
 }
 
-/// Batches of one shard for one node, and who waits for each.
+/// Batches for one shard on one node, each with a channel for its result.
 struct Frame {
     node: NodeId,
     append: ForwardAppend,
-    /// Of all its batches.
+    /// The total size of the batches.
     bytes: usize,
     timeout: Duration,
     first: oneshot::Sender<Outcome>,
     more: Vec<oneshot::Sender<Outcome>>,
 }
 
-/// What sends frames.
+/// The task that sends frames.
 struct Sender {
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -56,14 +57,14 @@ struct Sender {
 }
 
 impl Frames {
-    /// Begins the task that sends them; `sent` counts the frames.
+    /// Starts the sender task. `sent` counts frames.
     pub(super) fn start(links: Links, view: watch::Receiver<Arc<ClusterView>>, sent: Counter, tasks: &Tasks) -> Frames {
         let (queue, queued) = mpsc::unbounded_channel();
         tasks.spawn("forward frames", Stage::Forward.of(Sender { links, view, sent }.run(queued)));
         Frames { queue }
     }
 
-    /// Sends a batch to `node`, behind those of earlier calls, and waits up to `timeout` for its receipt.
+    /// Sends a batch to `node`, after those of earlier calls, and waits up to `timeout` for its receipt.
     pub(super) fn send(
         &self,
         node: NodeId,
@@ -71,7 +72,7 @@ impl Frames {
         timeout: Duration,
     ) -> impl Future<Output = Outcome> + use<> {
         let (frame, outcome) = Frame::of(node, append, timeout);
-        // An error means that the node stops, and the outcome says so.
+        // The send fails only during shutdown, which the returned future reports.
         let _ = self.queue.send(frame);
         async { outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("this node is shutting down"))) }
     }
@@ -83,8 +84,9 @@ impl Frame {
         (Frame { node, bytes: append.packed.len(), append, timeout, first, more: Vec::new() }, outcome)
     }
 
-    /// Whether a batch for the same owner loses nothing by one answer for both.
-    fn has_room_for(&self, next: &Frame) -> bool {
+    /// Whether `next`, a frame for the same leader, fits into this one and can share its response without being
+    /// delayed.
+    fn has_room_for/*=>can_merge*/(&self, next: &Frame) -> bool {
         let is_answered_at_once = |frame: &Frame| frame.append.ack() == Ack::Accepted;
         self.bytes + next.bytes <= SHARED_BYTES_MAX
             && self.timeout == next.timeout
@@ -92,14 +94,15 @@ impl Frame {
     }
 }
 
-/// Joins frames of one batch each. The batches of a shard keep their order; those that nobody waits for any more are left out.
-fn join(waiting: impl Iterator<Item = Frame>, takes_several: impl Fn(NodeId) -> bool) -> Vec<Frame> {
+/// Merges single-batch frames, preserving the order within each shard. Drops batches whose publisher has stopped
+/// waiting.
+fn join(waiting: impl Iterator<Item = Frame>, supports_multi_batch: impl Fn(NodeId) -> bool) -> Vec<Frame> {
     let mut frames = Vec::<Frame>::new();
     let mut last_of = BTreeMap::<_, usize>::new();
     for next in waiting.filter(|frame| !frame.first.is_closed()) {
         let owner = (next.node, next.append.shard);
         let last = last_of.get(&owner).map(|at| &mut frames[*at]);
-        match last.filter(|last| last.has_room_for(&next) && (!last.more.is_empty() || takes_several(next.node))) {
+        match last.filter(|last| last.has_room_for(&next) && (!last.more.is_empty() || supports_multi_batch(next.node))) {
             Some(last) => {
                 last.bytes += next.bytes;
                 last.append.more.push(next.append);
@@ -117,38 +120,40 @@ fn join(waiting: impl Iterator<Item = Frame>, takes_several: impl Fn(NodeId) -> 
 impl Sender {
     async fn run(self, mut queued: mpsc::UnboundedReceiver<Frame>) {
         let mut waiting = Vec::new();
-        let mut under_way = Unordered::default();
+        let mut in_flight = Unordered::default();
         loop {
             tokio::select! {
                 biased;
-                // Frames take their places at the link when they are first polled: none may be put off.
-                Some(()) = unconstrained(under_way.next()), if !under_way.is_empty() => continue,
+                // A frame joins the link's queue when it is first polled, so cooperative scheduling must not defer a
+                // poll.
+                Some(()) = unconstrained(in_flight.next()), if !in_flight.is_empty() => continue,
                 count = queued.recv_many(&mut waiting, BATCHES_PER_TURN) => if count == 0 { return },
             }
-            if !under_way.is_empty() {
-                // What other connections have ready goes with it. What comes alone is not held up.
+            if !in_flight.is_empty() {
+                // Under load, yield so that other connections can add their batches. A batch on an idle node is not
+                // delayed.
                 tokio::task::yield_now().await;
-                let room = BATCHES_PER_TURN - waiting.len();
-                waiting.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(room));
+                let free = BATCHES_PER_TURN - waiting.len();
+                waiting.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(free));
             }
             for frame in join(waiting.drain(..), |node| self.links.protocol_with(node) >= Some(SEVERAL_SINCE)) {
                 self.sent.inc();
-                under_way.push(self.send(frame));
+                in_flight.push(self.send(frame));
             }
         }
     }
 
     async fn send(&self, Frame { node, append, timeout, mut first, mut more, .. }: Frame) {
-        let all_are_gone = async {
-            for waits in std::iter::once(&mut first).chain(&mut more) {
-                waits.closed().await;
+        let all_cancelled = async {
+            for waiter in std::iter::once(&mut first).chain(&mut more) {
+                waiter.closed().await;
             }
         };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = self.links.request(node, Lane::Publish, parts(append), timeout) => answer,
-            // Nobody counts its bytes any more. If it has not left yet, it never does.
-            () = all_are_gone => return,
+            response = self.links.request(node, Lane::Publish, parts(append), timeout) => response,
+            // No publisher accounts for the frame's memory any more. If the frame is still queued, it is never sent.
+            () = all_cancelled => return,
         };
         // Looked up only for an error.
         let name = || self.view.borrow().name_of(node);
@@ -156,24 +161,24 @@ impl Sender {
             let view = self.view.borrow();
             view.usable(node) || view.cut_off.contains(&node)
         };
-        let answer = answer.map_err(|error| failed(error, node, &name(), is_alive()));
-        for (waits, outcome) in std::iter::once(first).chain(more).zip(outcomes(answer, name)) {
-            // Whoever has gone does not want to know.
-            let _ = waits.send(outcome);
+        let response = response.map_err(|error| failed(error, node, &name(), is_alive()));
+        for (waiter, outcome) in std::iter::once(first).chain(more).zip(outcomes(response, name)) {
+            // The publisher may have stopped waiting.
+            let _ = waiter.send(outcome);
         }
     }
 }
 
-/// What an answer says of each batch of its frame, without end: of those that it leaves out nothing is known.
-fn outcomes(answer: Result<Bytes, Error>, name: impl Fn() -> String) -> impl Iterator<Item = Outcome> {
-    let unknown = move |what: &str| rejections::outcome_unknown(&format!("the response from {} is {what}", name()));
-    let read = |answer| ForwardAnswer::decode(answer).map_err(|error| unknown(&format!("invalid: {error}")));
-    let (ForwardAnswer { result, more, skipped }, failure) = match answer.and_then(read) {
-        Ok(answer) => (answer, None),
+/// Yields the result of each batch in a frame, endlessly. Batches that the response omits get `OUTCOME_UNKNOWN`.
+fn outcomes(response: Result<Bytes, Error>, name: impl Fn() -> String) -> impl Iterator<Item = Outcome> {
+    let unknown = move |problem: &str| rejections::outcome_unknown(&format!("the response from {} is {problem}", name()));
+    let read = |response| ForwardAnswer::decode(response).map_err(|error| unknown(&format!("invalid: {error}")));
+    let (ForwardAnswer { result, more, skipped }, failure) = match response.and_then(read) {
+        Ok(response) => (response, None),
         Err(failure) => (ForwardAnswer::default(), Some(failure)),
     };
     let results =
-        std::iter::once((result, skipped)).chain(more.into_iter().map(|answer| (answer.result, answer.skipped)));
+        std::iter::once((result, skipped)).chain(more.into_iter().map(|response| (response.result, response.skipped)));
     results.chain(std::iter::repeat((None, None))).map(move |(result, skipped)| match result {
         Some(forward_answer::Result::Receipt(receipt)) => Ok(Appended { receipt, skipped: skipped.map(Box::new) }),
         Some(forward_answer::Result::Error(error)) => Err(error),
@@ -181,7 +186,7 @@ fn outcomes(answer: Result<Bytes, Error>, name: impl Fn() -> String) -> impl Ite
     })
 }
 
-/// The encoded message, its first batch as a part of its own: not copied.
+/// Encodes `append` with its first batch as a separate part, to avoid copying the batch.
 fn parts(mut append: ForwardAppend) -> Parts {
     let packed = std::mem::take(&mut append.packed);
     let mut head = BytesMut::with_capacity(append.encoded_len() + 16);
@@ -191,14 +196,15 @@ fn parts(mut append: ForwardAppend) -> Parts {
     vec![head.freeze(), packed]
 }
 
-/// What the failure of the link to `node` says about the batch. Clients know nodes by their names. `alive`: others see it.
+/// Converts a link failure into the error for a batch, using the node's name because clients do not know node IDs.
+/// `alive` is true if other nodes can still reach the node.
 fn failed(error: LinkError, node: NodeId, name: &str, alive: bool) -> Error {
-    let told = error.to_string().replace(&node.to_string(), name);
+    let message = error.to_string().replace(&node.to_string(), name);
     match error {
         LinkError::NotSent(_) if alive => rejections::out_of_reach(name),
-        LinkError::NotSent(_) | LinkError::Refused(..) => errors::error(ErrorCode::NoOwner, told),
-        LinkError::Lost(_) | LinkError::Deadline(_) => rejections::outcome_unknown(&told),
-        LinkError::TooLarge { .. } => errors::error(ErrorCode::TooLarge, told),
+        LinkError::NotSent(_) | LinkError::Refused(..) => errors::error(ErrorCode::NoOwner, message),
+        LinkError::Lost(_) | LinkError::Deadline(_) => rejections::outcome_unknown(&message),
+        LinkError::TooLarge { .. } => errors::error(ErrorCode::TooLarge, message),
     }
 }
 
@@ -209,8 +215,8 @@ mod tests {
 
     use super::*;
 
-    /// The frames that batches are joined to, each as the places of its batches. A batch is a node, a shard, bytes, an ack level and
-    /// seconds. Node 9 is an older one, and nobody waits for a batch without bytes.
+    /// Merges batches and returns each frame as the indexes of its batches. A batch is (node, shard, bytes, ack level,
+    /// timeout in seconds). Node 9 runs an older protocol, and a batch of 0 bytes is cancelled.
     fn joined(batches: &[(u64, u32, usize, Ack, u64)]) -> Vec<Vec<u32>> {
         let mut waiting = Vec::new();
         let frames = batches.iter().zip(0..).map(|(&(node, shard, bytes, ack, seconds), partition)| {
@@ -221,15 +227,15 @@ mod tests {
             waiting.extend((bytes > 0).then_some(outcome));
             frame
         });
-        let places = |frame: Frame| {
-            assert_eq!(frame.more.len(), frame.append.more.len(), "somebody waits for each");
+        let indexes = |frame: Frame| {
+            assert_eq!(frame.more.len(), frame.append.more.len(), "each batch has a waiter");
             std::iter::once(&frame.append).chain(&frame.append.more).map(|append| append.partition).collect()
         };
-        join(frames, |node| node != NodeId(9)).into_iter().map(places).collect()
+        join(frames, |node| node != NodeId(9)).into_iter().map(indexes).collect()
     }
 
     #[test]
-    fn small_batches_for_one_owner_share_a_frame_and_none_overtakes_another() {
+    fn merges_small_batches_for_one_leader_in_order() {
         let small = (1, 1, 200, Ack::Committed, 10);
         let other_shard = (1, 2, 200, Ack::Committed, 10);
         let other_node = (2, 1, 200, Ack::Committed, 10);
@@ -240,12 +246,12 @@ mod tests {
             assert_eq!(joined(&[small, alone, small, small]), [vec![0], vec![1], vec![2, 3]], "{alone:?}");
         }
         assert_eq!(joined(&[(1, 1, SHARED_BYTES_MAX / 2, Ack::Committed, 10); 3]), [vec![0, 1], vec![2]]);
-        assert_eq!(joined(&[(9, 1, 200, Ack::Committed, 10); 2]), [[0], [1]], "an older node reads one");
+        assert_eq!(joined(&[(9, 1, 200, Ack::Committed, 10); 2]), [[0], [1]], "an older node gets one batch per frame");
         assert_eq!(joined(&[small, (1, 1, 0, Ack::Committed, 10), small]), [[0, 2]]);
     }
 
     #[test]
-    fn each_batch_has_its_own_outcome_or_that_of_its_frame() {
+    fn maps_frame_response_to_batch_results() {
         let three = |answer| {
             let outcomes = outcomes(answer, || "n2".into()).take(3);
             outcomes
@@ -263,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_links_failure_names_the_node() {
+    fn link_failure_names_node() {
         let node = NodeId(7);
         let name = "n7";
         let lost = failed(LinkError::Lost(node), node, name, true);
@@ -275,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_decode_to_the_message_and_share_the_batch() {
+    fn encodes_append_without_copying_batch() {
         let packed = Bytes::from(vec![7; 300]);
         let append = ForwardAppend {
             shard: 3,

@@ -14,11 +14,11 @@ use weft_proto::v1::{Error, ErrorCode, Handled, Receipt};
 
 use super::Forwarder;
 
-/// Questions to other nodes that are open at a time. Each is answered within about a second; more stand in line.
-pub(super) const QUESTIONS_MAX: usize = 1_024;
-/// How long an owner may take: it answers after a second, whether there is news or not.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two tries while there is no owner.
+/// Maximum number of queries in flight to other nodes. Each takes up to about a second, and further ones queue.
+pub(super) const QUESTIONS_MAX/*=>QUERIES_MAX*/: usize = 1_024;
+/// Timeout for one query. The leader responds after a second even if it has no new results.
+const QUESTION_TIMEOUT/*=>QUERY_TIMEOUT*/: Duration = Duration::from_secs(5);
+/// Delay before a failed query is retried, for example while the shard has no leader.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Forwarder {
@@ -35,21 +35,21 @@ impl Forwarder {
         let mut known = 0;
         let mut handled = Vec::new();
         while known < receipt.count {
-            let asked = AwaitHandled {
+            let query = AwaitHandled {
                 topic: partition.topic.0,
                 partition: partition.index,
                 first: first + u64::from(known),
                 count: receipt.count - known,
                 caller: None,
             };
-            let answer = match self.view().owner_of(partition) {
-                Some(owner) => tokio::time::timeout_at(until, self.ask(caller, owner.node, asked)).await.ok()?,
+            let response = match self.view().owner_of(partition) {
+                Some(owner) => tokio::time::timeout_at(until, self.ask(caller, owner.node, query)).await.ok()?,
                 None => Err(rejections::no_owner(partition)),
             };
-            match answer {
-                Ok(answer) => {
-                    handled.extend(answer.handled.into_iter().map(|it| Handled { event: it.event + known, ..it }));
-                    known += answer.count;
+            match response {
+                Ok(response) => {
+                    handled.extend(response.handled.into_iter().map(|it| Handled { event: it.event + known, ..it }));
+                    known += response.count;
                 }
                 Err(error) if error.code() == ErrorCode::NotFound => return None,
                 Err(_) if Instant::now() + RETRY_AFTER < until => tokio::time::sleep(RETRY_AFTER).await,
@@ -59,17 +59,17 @@ impl Forwarder {
         Some(handled)
     }
 
-    async fn ask(&self, caller: &Caller, owner: NodeId, asked: AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
+    async fn ask/*=>query_handled*/(&self, caller: &Caller, owner: NodeId, query: AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
         if owner == self.inner.links.me().id {
-            return self.inner.shards.handled(caller, asked).await;
+            return self.inner.shards.handled(caller, query).await;
         }
         let lost = || rejections::outcome_unknown("the connection to the shard leader was lost");
-        let _turn = self.inner.questions.acquire().await.map_err(|_| lost())?;
-        let asked = AwaitHandled { caller: caller.to_wire(), ..asked };
-        let body = DeliverReply { await_handled: Some(asked), ..DeliverReply::default() }.encode_to_vec();
-        let answer = self.inner.links.request(owner, Lane::Deliver, vec![body.into()], QUESTION_TIMEOUT).await;
-        match ControlResponse::decode(answer.map_err(|_| lost())?).map(|answer| answer.response) {
-            Ok(Some(control_response::Response::AwaitHandled(answer))) => Ok(answer),
+        let _permit = self.inner.questions.acquire().await.map_err(|_| lost())?;
+        let query = AwaitHandled { caller: caller.to_wire(), ..query };
+        let body = DeliverReply { await_handled: Some(query), ..DeliverReply::default() }.encode_to_vec();
+        let response = self.inner.links.request(owner, Lane::Deliver, vec![body.into()], QUESTION_TIMEOUT).await;
+        match ControlResponse::decode(response.map_err(|_| lost())?).map(|response| response.response) {
+            Ok(Some(control_response::Response::AwaitHandled(response))) => Ok(response),
             Ok(Some(control_response::Response::Error(error))) => Err(error),
             _ => Err(error(ErrorCode::Internal, "the shard leader returned an unexpected response")),
         }

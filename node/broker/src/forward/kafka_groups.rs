@@ -124,7 +124,7 @@ impl Forwarder {
     }
 
     /// Makes one attempt, which ends as soon as the shard's leader changes. Pauses before it returns an error.
-    async fn ask_coordinator(&self, shard: ShardId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
+    async fn ask_coordinator/*=>request_coordinator*/(&self, shard: ShardId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
         let mut view = self.inner.view.clone();
         let leader = view.borrow().owner_of_shard(shard);
         let replaced = async { drop(view.wait_for(|view| view.owner_of_shard(shard) != leader).await) };
@@ -142,7 +142,7 @@ impl Forwarder {
         response
     }
 
-    async fn ask_node(&self, node: NodeId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
+    async fn ask_node/*=>request_kafka_node*/(&self, node: NodeId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
         let mut response = if node == self.inner.links.me().id {
             Box::pin(self.inner.shards.serve_kafka_groups(request)).await
         } else {

@@ -26,8 +26,8 @@ impl Forwarder {
     /// The leader's error, or `NO_OWNER` if no leader responds within `timeout`.
     pub async fn get_key(&self, query: KeyQuery, timeout: Duration) -> Result<GetKeyResponse, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
-        let ask = |leader, until| self.get_key_at(leader, partition, query.clone(), until).boxed();
-        self.ask_owner(partition, timeout, ask).await
+        let attempt = |leader, until| self.get_key_at(leader, partition, query.clone(), until).boxed();
+        self.ask_owner(partition, timeout, attempt).await
     }
 
     async fn get_key_at(

@@ -52,9 +52,9 @@ struct Inner {
     metrics: ForwardMetrics,
     host: Arc<dyn Host>,
     tasks: Tasks,
-    /// Questions for what became of events that are under way to other nodes.
-    questions: Semaphore,
-    fans: Fans,
+    /// Limits the queries for HANDLED results that are in flight to other nodes.
+    questions/*=>handled_queries*/: Semaphore,
+    fans/*=>shared_feeds*/: Fans,
     frames: Frames,
     coordinator_windows: CoordinatorWindows,
 }
@@ -104,8 +104,8 @@ impl Forwarder {
         self.inner.view.borrow().clone()
     }
 
-    /// A random number from 0 to 1, for spreading retries.
-    fn roll(&self) -> f64 {
+    /// Returns a random number from 0 to 1, for retry jitter.
+    fn roll/*=>jitter*/(&self) -> f64 {
         let mut byte = [0; 1];
         self.inner.host.entropy(&mut byte);
         f64::from(byte[0]) / 255.0

@@ -13,11 +13,11 @@ use super::Forwarder;
 
 impl Forwarder {
     /// Replaces shared feeds with the observers behind them, for the nodes that respond.
-    pub async fn name_observers(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
+    pub async fn name_observers/*=>expand_shared_feeds*/(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
         let shared = stats.iter().flat_map(|stat| &stat.observers).filter(|observer| observer.shared);
         let nodes: BTreeSet<u64> = shared.filter_map(|feed| Some(feed.member.as_ref()?.node)).collect();
-        let asked = nodes.into_iter().map(|node| self.feed_members_of(NodeId(node), topic, timeout));
-        let members: Vec<FeedMember> = join_all(asked).await.into_iter().flatten().collect();
+        let requests = nodes.into_iter().map(|node| self.feed_members_of(NodeId(node), topic, timeout));
+        let members: Vec<FeedMember> = join_all(requests).await.into_iter().flatten().collect();
         for stat in stats {
             stat.observers.retain(|observer| !observer.shared);
             let here = members.iter().filter(|member| member.partition == stat.partition);
@@ -31,7 +31,7 @@ impl Forwarder {
         }
         let request = Request::FeedMembers(FeedMembers { topic: topic.0 });
         match self.inner.links.ask(node, request, timeout).await {
-            Ok(Some(Response::FeedMembers(answer))) => answer.members,
+            Ok(Some(Response::FeedMembers(response))) => response.members,
             _ => Vec::new(),
         }
     }

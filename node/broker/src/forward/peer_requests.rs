@@ -17,9 +17,9 @@ use weft_proto::v1::{Error, ErrorCode, Ticket};
 
 use super::Forwarder;
 
-/// How long the node of an inbox may take.
+/// Timeout for delivering a reply to the requester's node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two tries.
+/// Delay between attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Forwarder {
@@ -35,8 +35,8 @@ impl Forwarder {
         settle: Settle,
         timeout: Duration,
     ) -> Result<u64, Error> {
-        let ask = |owner, until| self.settle_at(owner, caller, &settle, until).boxed();
-        self.ask_owner(partition, timeout, ask).await
+        let attempt = |owner, until| self.settle_at(owner, caller, &settle, until).boxed();
+        self.ask_owner(partition, timeout, attempt).await
     }
 
     /// Returns the status of a delayed event, and cancels it if requested. Idempotent.
@@ -44,29 +44,29 @@ impl Forwarder {
     /// # Errors
     ///
     /// `NOT_FOUND`, or `NO_OWNER` if no leader responds within `timeout`.
-    pub async fn ticket(&self, caller: &Caller, ask: AskTicket, timeout: Duration) -> Result<Ticket, Error> {
-        let partition = PartitionId { topic: TopicId(ask.topic), index: ask.partition };
-        let ask = |owner, until| self.ticket_at(owner, caller, &ask, until).boxed();
-        self.ask_owner(partition, timeout, ask).await
+    pub async fn ticket(&self, caller: &Caller, query: AskTicket, timeout: Duration) -> Result<Ticket, Error> {
+        let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
+        let attempt = |owner, until| self.ticket_at(owner, caller, &query, until).boxed();
+        self.ask_owner(partition, timeout, attempt).await
     }
 
-    /// Asks whoever owns a partition, until one answers or the time is over.
-    pub(super) async fn ask_owner<'a, T>(
+    /// Runs `attempt` against the partition's current leader, and retries transient errors until `timeout`.
+    pub(super) async fn ask_owner/*=>retry_at_leader*/<'a, T>(
         &self,
         partition: PartitionId,
         timeout: Duration,
-        ask: impl Fn(NodeId, Instant) -> BoxFuture<'a, Result<T, Error>> + Send + Sync,
+        attempt: impl Fn(NodeId, Instant) -> BoxFuture<'a, Result<T, Error>> + Send + Sync,
     ) -> Result<T, Error> {
         let until = Instant::now() + timeout;
         loop {
             let owner = self.view().owner_of(partition).map(|owner| owner.node);
             let outcome = match owner {
-                Some(owner) => ask(owner, until).await,
+                Some(owner) => attempt(owner, until).await,
                 None => Err(rejections::no_owner(partition)),
             };
-            let again = [ErrorCode::NotOwner, ErrorCode::NoOwner, ErrorCode::NotReady, ErrorCode::OutcomeUnknown];
+            let retryable = [ErrorCode::NotOwner, ErrorCode::NoOwner, ErrorCode::NotReady, ErrorCode::OutcomeUnknown];
             match outcome {
-                Err(error) if again.contains(&error.code()) && Instant::now() + RETRY_AFTER < until => {
+                Err(error) if retryable.contains(&error.code()) && Instant::now() + RETRY_AFTER < until => {
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
                 outcome => return outcome,
@@ -84,14 +84,14 @@ impl Forwarder {
             return Err(error(ErrorCode::NotFound, "the node that was waiting for this reply is unreachable"));
         }
         let body = DeliverReply { inbox, event, caller: caller.to_wire(), ..DeliverReply::default() }.encode_to_vec();
-        let answer = self.inner.links.request(node, Lane::Deliver, vec![body.into()], REPLY_TIMEOUT).await;
+        let response = self.inner.links.request(node, Lane::Deliver, vec![body.into()], REPLY_TIMEOUT).await;
         let lost = || {
             error(
                 ErrorCode::OutcomeUnknown,
                 "the reply may or may not have arrived: the requester's node did not respond",
             )
         };
-        match ControlResponse::decode(answer.map_err(|_| lost())?).map(|answer| answer.response) {
+        match ControlResponse::decode(response.map_err(|_| lost())?).map(|response| response.response) {
             Ok(Some(control_response::Response::Done(_))) => Ok(()),
             Ok(Some(control_response::Response::Error(error))) => Err(error),
             _ => Err(lost()),
@@ -104,7 +104,7 @@ impl Forwarder {
         }
         let settle = Settle { caller: caller.to_wire(), ..settle.clone() };
         match self.control(owner, control_request::Request::Settle(settle), until).await? {
-            control_response::Response::Settle(answer) => Ok(answer.events),
+            control_response::Response::Settle(response) => Ok(response.events),
             _ => Err(unexpected()),
         }
     }
@@ -113,20 +113,20 @@ impl Forwarder {
         &self,
         owner: NodeId,
         caller: &Caller,
-        ask: &AskTicket,
+        query: &AskTicket,
         until: Instant,
     ) -> Result<Ticket, Error> {
         if owner == self.inner.links.me().id {
-            return in_time(until, self.inner.shards.ticket(caller, ask.clone())).await;
+            return in_time(until, self.inner.shards.ticket(caller, query.clone())).await;
         }
-        let ask = AskTicket { caller: caller.to_wire(), ..ask.clone() };
-        match self.control(owner, control_request::Request::Ticket(ask), until).await? {
+        let query = AskTicket { caller: caller.to_wire(), ..query.clone() };
+        match self.control(owner, control_request::Request::Ticket(query), until).await? {
             control_response::Response::Ticket(ticket) => Ok(ticket),
             _ => Err(unexpected()),
         }
     }
 
-    /// Asks another node.
+    /// Sends a control request to another node, and converts an error response into `Err`.
     async fn control(
         &self,
         node: NodeId,
@@ -134,8 +134,8 @@ impl Forwarder {
         until: Instant,
     ) -> Result<control_response::Response, Error> {
         let timeout = until.saturating_duration_since(Instant::now());
-        let answer = self.inner.links.ask(node, request, timeout).await;
-        match answer.map_err(|_| rejections::outcome_unknown("the connection to the shard leader was lost"))? {
+        let reply = self.inner.links.ask(node, request, timeout).await;
+        match reply.map_err(|_| rejections::outcome_unknown("the connection to the shard leader was lost"))? {
             Some(control_response::Response::Error(error)) => Err(error),
             Some(response) => Ok(response),
             None => Err(unexpected()),
@@ -143,10 +143,10 @@ impl Forwarder {
     }
 }
 
-/// What this node itself answers, if it does so in time.
-pub(super) async fn in_time<T>(until: Instant, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
-    tokio::time::timeout_at(until, answer).await.unwrap_or_else(late)
+/// Awaits a request to a local shard leader. Returns `OUTCOME_UNKNOWN` if it has not finished by `until`.
+pub(super) async fn in_time/*=>with_deadline*/<T>(until: Instant, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let timed_out = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
+    tokio::time::timeout_at(until, request).await.unwrap_or_else(timed_out)
 }
 
 pub(super) fn unexpected() -> Error {

@@ -21,17 +21,16 @@ use weft_proto::v1::{Ack, Condition, Error, Receipt};
 use super::Forwarder;
 use super::attempt::{AppendOptions, Origin};
 
-/// The answer of a batch, for whoever published it.
-type Answer<T> = (T, Result<Receipt, Error>);
+/// A batch's tag and its result.
+type Answer/*=>TaggedResult*/<T> = (T, Result<Receipt, Error>);
 
-/// How an attempt has ended.
-type Ended = (PartitionId, u64, Result<Appended, Error>);
+/// A finished attempt: its partition, its number and its result.
+type Ended/*=>FinishedAttempt*/ = (PartitionId, u64, Result<Appended, Error>);
 
-/// An attempt that has not ended.
-struct UnderWay {
+struct UnderWay/*=>InFlightAttempt*/ {
     partition: PartitionId,
     attempt: u64,
-    answer: BoxFuture<'static, Result<Appended, Error>>,
+    answer/*=>response*/: BoxFuture<'static, Result<Appended, Error>>,
 }
 
 impl Future for UnderWay {
@@ -42,7 +41,7 @@ impl Future for UnderWay {
     }
 }
 
-/// Finds the trace of a batch in what its answer is recognised by.
+/// Finds the trace context of a batch in its tag.
 type TraceOf<T> = fn(&T) -> Option<&Trace>;
 
 /// Finds the options of a batch in its tag.
@@ -50,7 +49,7 @@ type OptionsOf<T> = fn(&mut T) -> Option<&mut AppendOptions>;
 
 /// Publishes one stream's batches in order per partition, and retries them through failovers.
 ///
-/// `T` is the caller's tag for matching results. The publisher makes progress only while [`BatchPublisher::answers`] is awaited.
+/// `T` is the caller's tag for matching results. The publisher makes progress only while [`BatchPublisher::next_results`] is awaited.
 pub struct BatchPublisher<T> {
     origin: Origin,
     trace_of: Option<TraceOf<T>>,
@@ -58,20 +57,21 @@ pub struct BatchPublisher<T> {
     /// The condition of batches without options.
     condition: Option<Condition>,
     forward: Forwarder,
-    /// Those that have come since it was made.
+    /// Yields the views that change after the publisher is created.
     views: WatchStream<Arc<ClusterView>>,
     windows: BTreeMap<PartitionId, Window<T>>,
-    /// Windows in which something has happened since their last tick. A topic may have thousands in which nothing has.
+    /// The windows that have had input since their last tick. Only these are ticked, because a topic may have thousands
+    /// of idle partitions.
     touched: Vec<PartitionId>,
     /// No window has a deadline before this.
     due: Option<Instant>,
     attempts: Unordered<UnderWay>,
     effects: Vec<Effect<T>>,
-    answers: Vec<Answer<T>>,
+    answers/*=>results*/: Vec<Answer<T>>,
 }
 
 impl Forwarder {
-    /// A publisher for one stream of `caller`.
+    /// Creates a publisher for one stream of `caller`.
     pub fn publisher<T>(&self, caller: Caller) -> BatchPublisher<T> {
         let mut view = self.inner.view.clone();
         view.mark_unchanged();
@@ -98,12 +98,12 @@ impl Forwarder {
 }
 
 impl<T> BatchPublisher<T> {
-    /// Has what is published with HANDLED wait for these groups, by id; none: for all.
+    /// Sets the IDs of the groups that batches published with HANDLED wait for. Empty means all groups.
     pub(crate) fn waits_for(self, groups: Vec<u32>) -> BatchPublisher<T> {
         BatchPublisher { origin: Origin { groups, ..self.origin }, ..self }
     }
 
-    /// Has each batch go on with the trace that `trace_of` finds for it, where spans are recorded.
+    /// If tracing is enabled, sends each batch with the trace context that `trace_of` finds in its tag.
     pub(crate) fn traced_by(self, trace_of: TraceOf<T>) -> BatchPublisher<T> {
         BatchPublisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
     }
@@ -151,13 +151,13 @@ impl<T> BatchPublisher<T> {
         self.touched.retain(|partition| self.windows.contains_key(partition));
     }
 
-    /// True when every batch has its answer.
+    /// Whether every batch's result has been returned.
     pub(crate) fn is_idle(&self) -> bool {
         self.windows.values().all(Window::is_empty) && self.answers.is_empty()
     }
 
     /// Sends and retries batches until results are available, and returns them all. Never resolves while idle. Cancel-safe.
-    pub async fn answers(&mut self) -> Vec<Answer<T>> {
+    pub async fn answers/*=>next_results*/(&mut self) -> Vec<Answer<T>> {
         loop {
             self.pump();
             if !self.answers.is_empty() {
@@ -173,14 +173,14 @@ impl<T> BatchPublisher<T> {
             tokio::select! {
                 biased;
                 Some(ended) = self.attempts.next(), if !self.attempts.is_empty() => self.ended(ended),
-                // There are no more of them when the node stops.
+                // The stream of views ends when the node shuts down.
                 Some(view) = self.views.next() => self.moved(&view),
                 () = sleep => {}
             }
         }
     }
 
-    /// Takes what has ended and sends what may be sent, without waiting.
+    /// Handles finished attempts and sends the batches that are ready, without waiting.
     fn pump(&mut self) {
         if self.due.take_if(|due| *due <= Instant::now()).is_some() {
             self.touch_all();
@@ -202,7 +202,7 @@ impl<T> BatchPublisher<T> {
     }
 
     fn tick(&mut self, now: Instant, partition: PartitionId) {
-        let window = self.windows.get_mut(&partition).expect("windows stay");
+        let window = self.windows.get_mut(&partition).expect("a touched partition has a window");
         window.handle(now.into_std(), Input::Tick, &mut self.effects);
         for effect in self.effects.drain(..) {
             let (attempt, packed, ack, deadline, redirect) = match effect {
@@ -223,9 +223,9 @@ impl<T> BatchPublisher<T> {
             let origin = traced.as_ref().unwrap_or(&self.origin);
             let options = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?).cloned());
             let options = options.unwrap_or(AppendOptions { condition: self.condition, ..AppendOptions::default() });
-            let made = self.forward.attempt(origin, partition, (packed, options), ack, timeout, redirect);
-            window.sent(attempt, made.node, made.owner);
-            self.attempts.push(UnderWay { partition, attempt, answer: made.answer });
+            let started = self.forward.attempt(origin, partition, (packed, options), ack, timeout, redirect);
+            window.sent(attempt, started.node, started.owner);
+            self.attempts.push(UnderWay { partition, attempt, answer: started.answer });
         }
         self.due = self.due.into_iter().chain(window.next_deadline().map(Instant::from_std)).min();
     }
@@ -235,7 +235,7 @@ impl<T> BatchPublisher<T> {
             .extend(self.windows.iter().filter(|(_, window)| !window.is_empty()).map(|(partition, _)| *partition));
     }
 
-    fn ended(&mut self, (partition, attempt, outcome): Ended) {
+    fn ended/*=>on_attempt_finished*/(&mut self, (partition, attempt, outcome): Ended) {
         let Some(window) = self.windows.get_mut(&partition) else { return };
         let outcome = outcome.map(|appended| {
             if let Some(options) = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?)) {
@@ -247,12 +247,12 @@ impl<T> BatchPublisher<T> {
         if outcome.is_err() {
             self.forward.inner.metrics.retries.inc();
         }
-        // An answer that comes of it is taken out with what the next `Tick` has to say.
+        // Any resulting effects stay in `effects` until the next `tick` drains them.
         window.handle(Instant::now().into_std(), Input::Ended { attempt, outcome, roll }, &mut self.effects);
         self.touched.push(partition);
     }
 
-    fn moved(&mut self, view: &ClusterView) {
+    fn moved/*=>on_view_changed*/(&mut self, view: &ClusterView) {
         let now = Instant::now().into_std();
         for (partition, window) in &mut self.windows {
             if let Some(owner) = view.owner_of(*partition) {

@@ -5,28 +5,28 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 
-/// What a reader finds at an offset.
+/// The result of looking up an offset.
 #[derive(Debug, PartialEq)]
-pub(super) enum Found {
-    /// The batch that holds it, and the offset after that.
+pub(super) enum Found/*=>RingLookup*/ {
+    /// The batch that contains the offset, and the batch's end offset.
     Batch(Bytes, u64),
-    /// Nothing yet.
-    Nothing,
-    /// It is not held any more.
-    Gone,
+    /// The offset has not arrived yet.
+    Nothing/*=>Pending*/,
+    /// The offset is before the buffered range.
+    Gone/*=>Evicted*/,
 }
 
-/// Batches by partition, each from `start` on without a gap.
+/// Holds a gapless run of batches for each partition.
 pub(super) struct Ring {
     partitions: BTreeMap<u32, Held>,
-    /// The partitions of all that is held, oldest first.
+    /// The partition of each buffered batch, oldest first.
     ages: VecDeque<u32>,
     bytes: usize,
-    /// The same, over all rings.
+    /// The total bytes of all rings on this node.
     all_bytes: Gauge,
 }
 
-struct Held {
+struct Held/*=>PartitionBuffer*/ {
     start: u64,
     batches: VecDeque<(u64, Bytes)>,
 }
@@ -38,18 +38,19 @@ impl Held {
 }
 
 impl Ring {
-    /// A ring that begins at these offsets, and counts its bytes in a gauge.
+    /// Creates a ring that starts at the given offsets, and adds its size to `all_bytes`.
     pub(super) fn new(starts: &BTreeMap<u32, u64>, all_bytes: Gauge) -> Ring {
         let held = |(partition, start): (&u32, &u64)| (*partition, Held { start: *start, batches: VecDeque::new() });
         Ring { partitions: starts.iter().map(held).collect(), ages: VecDeque::new(), bytes: 0, all_bytes }
     }
 
-    /// Whether a reader finds all that comes after these offsets.
+    /// Whether the ring can serve a reader from the offsets `next` without a gap.
     pub(super) fn covers(&self, next: &BTreeMap<u32, u64>) -> bool {
         next.iter().all(|(partition, next)| self.partitions.get(partition).is_some_and(|held| held.start <= *next))
     }
 
-    /// Takes the next batch of a partition, which ends before `end`; the oldest go while there are more than `bytes_max`.
+    /// Appends a partition's next batch, whose exclusive end offset is `end`. Evicts the oldest batches while the ring
+    /// exceeds `bytes_max`, but keeps at least one.
     pub(super) fn push(&mut self, partition: u32, end: u64, batch: Bytes, bytes_max: usize) {
         let Some(held) = self.partitions.get_mut(&partition) else { return };
         self.bytes += batch.len();
@@ -68,8 +69,8 @@ impl Ring {
         }
     }
 
-    /// The next batch of a partition has this offset. If some before it are missing, as the topic has let them go, nothing older
-    /// is held any more.
+    /// Declares the base offset of a partition's next batch. If that leaves a gap, because the topic has deleted
+    /// events, drops the partition's older batches.
     pub(super) fn begin_at(&mut self, partition: u32, base: u64) {
         let Some(held) = self.partitions.get_mut(&partition) else { return };
         if base <= held.end() {
@@ -82,16 +83,16 @@ impl Ring {
         self.all_bytes.dec_by(bytes as i64);
     }
 
-    /// The offset after all that has come of each partition.
+    /// Returns the end offset of each partition.
     pub(super) fn ends(&self) -> BTreeMap<u32, u64> {
         self.partitions.iter().map(|(partition, held)| (*partition, held.end())).collect()
     }
 
-    /// The batch that holds an offset of a partition.
+    /// Looks up the batch that contains offset `next`.
     pub(super) fn find(&self, partition: u32, next: u64) -> Found {
         let Some(held) = self.partitions.get(&partition).filter(|held| held.start <= next) else { return Found::Gone };
-        let place = held.batches.partition_point(|(end, _)| *end <= next);
-        held.batches.get(place).map_or(Found::Nothing, |(end, batch)| Found::Batch(batch.clone(), *end))
+        let index = held.batches.partition_point(|(end, _)| *end <= next);
+        held.batches.get(index).map_or(Found::Nothing, |(end, batch)| Found::Batch(batch.clone(), *end))
     }
 }
 
@@ -105,7 +106,7 @@ impl Drop for Ring {
 mod tests {
     use super::*;
 
-    /// A reader finds all that came after it began, in order, or is told that it is too late.
+    /// A reader either gets every batch after its start offset in order, or learns that they were evicted.
     #[test]
     fn fuzz_readers_of_a_ring() {
         let seeds = [b"\x0a\x00\x01\x20\x01\x03\x10\x00\x02\x30".to_vec(), (0..90).collect()];
@@ -132,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_gap_nothing_older_is_held() {
+    fn gap_drops_older_batches() {
         let mut ring = Ring::new(&BTreeMap::from([(0, 0), (1, 0)]), Gauge::default());
         for partition in [0, 1] {
             ring.begin_at(partition, 0);
             ring.push(partition, 4, Bytes::from_static(b"old"), 300);
         }
         ring.begin_at(0, 4);
-        assert!(matches!(ring.find(0, 0), Found::Batch(..)), "none is missing");
+        assert!(matches!(ring.find(0, 0), Found::Batch(..)), "there is no gap");
         ring.begin_at(0, 9);
         ring.push(0, 11, Bytes::from_static(b"new"), 300);
         assert_eq!((ring.find(0, 4), ring.bytes, ring.ages.len()), (Found::Gone, 6, 2));
@@ -151,7 +152,7 @@ mod tests {
             match ring.find(partition, *next) {
                 Found::Batch(_, end) => {
                     let following = logs[&partition].iter().find(|end| **end > *next);
-                    assert_eq!(following, Some(&end), "none is left out");
+                    assert_eq!(following, Some(&end), "no batch is skipped");
                     *next = end;
                 }
                 Found::Nothing => return assert_eq!(*next, ends[&partition]),
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_held_is_not_covered() {
+    fn does_not_cover_evicted_or_unknown_offsets() {
         let held = Gauge::default();
         let mut ring = Ring::new(&BTreeMap::from([(0, 7)]), held.clone());
         assert!(ring.covers(&BTreeMap::from([(0, 7)])) && ring.covers(&BTreeMap::from([(0, 9)])));
@@ -171,7 +172,7 @@ mod tests {
         assert_eq!(ring.find(0, 7), Found::Gone);
         assert_eq!(ring.find(0, 8), Found::Batch(Bytes::from_static(b"two"), 9));
         assert_eq!((ring.find(0, 9), ring.ends()), (Found::Nothing, BTreeMap::from([(0, 9)])));
-        assert_eq!(held.get(), 3, "what is held");
+        assert_eq!(held.get(), 3, "the gauge counts buffered bytes");
         drop(ring);
         assert_eq!(held.get(), 0);
     }

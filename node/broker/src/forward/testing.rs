@@ -40,7 +40,7 @@ pub async fn node(disk: &MemoryDisk) -> TestNode {
     node_with(disk, ShardConfig::default()).await
 }
 
-/// One that lets callers do only what their roles allow.
+/// Starts a node that enforces access control.
 pub async fn guarded_node(disk: &MemoryDisk) -> TestNode {
     node_on(Arc::new(Production::new(Arc::new(disk.clone()))), ShardConfig::default(), true).await
 }
@@ -124,20 +124,20 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
     );
     replicas.serve(shards.clone()).await.expect("shards");
     let forward = Forwarder::new(shards, links, registry.view(), ForwardConfig::default(), host.clone(), tasks.clone());
-    timeout(TIMEOUT, registry.ready()).await.expect("the cluster is founded");
+    timeout(TIMEOUT, registry.ready()).await.expect("the cluster bootstraps");
     TestNode { forward, registry, host, tasks, replicas, storage, _gossip: gossip }
 }
 
 impl TestNode {
-    /// Who owns partitions here, and the way to other nodes.
-    pub fn rooms(&self) -> (ShardManager, Links) {
+    /// Returns the node's shard manager and peer links.
+    pub fn rooms/*=>shards_and_links*/(&self) -> (ShardManager, Links) {
         (self.forward.inner.shards.clone(), self.forward.inner.links.clone())
     }
 
     pub async fn propose(&self, command: registry_command::Command) -> registry_outcome::Outcome {
         let command = registry::command(command);
         let outcome =
-            self.registry.propose(&Caller::anonymous(), command, TIMEOUT).await.expect("the registry takes it");
+            self.registry.propose(&Caller::anonymous(), command, TIMEOUT).await.expect("the registry accepts the command");
         outcome.outcome.expect("an outcome")
     }
 

@@ -1,7 +1,7 @@
 //! Publishing and delivery on a single node.
 
 mod dispatch;
-mod named;
+mod named/*=>metrics*/;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,8 @@ use weft_shard::ShardConfig;
 use super::testing::{TIMEOUT, TestNode, node, node_on, node_with};
 use super::*;
 
-/// What is given back is given out again long before the ack deadline of 30 s.
-const AT_ONCE: Duration = Duration::from_secs(20);
+/// Timeout for a prompt delivery or redelivery, well below the ack deadline of 30 s.
+const AT_ONCE/*=>PROMPT_TIMEOUT*/: Duration = Duration::from_secs(20);
 
 /// `count` events of one key, in batches of two, packed by an idempotent producer.
 fn batches(count: u64, key: &str) -> Vec<Bytes> {
@@ -72,7 +72,7 @@ async fn publish(
     offsets
 }
 
-/// An observer of the first partition, from its beginning on.
+/// Returns the spec of an observer that reads partition 0 from offset 0.
 fn observer(topic: TopicId) -> DeliverySpec {
     DeliverySpec {
         caller: Caller::anonymous(),
@@ -89,7 +89,7 @@ fn observer(topic: TopicId) -> DeliverySpec {
     }
 }
 
-/// Everything from offset 0, by an observer, until `count` events have come.
+/// Observes all partitions from offset 0 until `count` events have arrived, and returns their data by partition.
 async fn observe(node: &TestNode, topic: TopicId, partitions: u32, count: u64) -> BTreeMap<u32, Vec<Bytes>> {
     let partitions = (0..partitions).map(|index| (index, 0)).collect();
     let spec = DeliverySpec { partitions, ..observer(topic) };
@@ -97,7 +97,7 @@ async fn observe(node: &TestNode, topic: TopicId, partitions: u32, count: u64) -
     let mut seen = BTreeMap::<u32, Vec<Bytes>>::new();
     let mut left = count;
     while left > 0 {
-        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let deliver_response::Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
         let batch = Batch::parse(frame.packed).expect("a batch");
         batch.check_body().expect("its CRC is right");
@@ -117,7 +117,7 @@ async fn events_are_stored_once_read_by_observers_and_handled_by_groups_across_a
     let offsets = publish(&node1, topic, 4, "k", batches(40, "k")).await;
     assert_eq!(offsets, (0..20).map(|tag| (tag, 2 * tag as u64)).collect::<Vec<_>>());
     let again = publish(&node1, topic, 4, "k", batches(40, "k")[10..].to_vec()).await;
-    assert_eq!(again.last(), Some(&(9, 38)), "the receipts first given");
+    assert_eq!(again.last(), Some(&(9, 38)), "duplicates get the original receipts");
     let seen = observe(&node1, topic, 4, 40).await;
     let numbers: Vec<Bytes> = (0..40u64).map(|number| number.to_string().into()).collect();
     assert_eq!(seen.values().collect::<Vec<_>>(), vec![&numbers]);
@@ -136,7 +136,7 @@ async fn events_are_stored_once_read_by_observers_and_handled_by_groups_across_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_are_found_by_the_time_when_they_were_stored() {
+async fn finds_offsets_by_log_time() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     for packed in batches(40, "k") {
@@ -147,7 +147,7 @@ async fn events_are_found_by_the_time_when_they_were_stored() {
     let mut deliveries = node.forward.deliver(&observer(topic));
     let mut stored = Vec::new();
     while stored.last().is_none_or(|(end, _)| *end < 40) {
-        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let deliver_response::Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
         let batch = Batch::parse(frame.packed).expect("a batch");
         stored.push((batch.header().end_offset(), batch.header().log_time_ms));
@@ -176,14 +176,15 @@ async fn handle(node: &TestNode, topic: TopicId, group: GroupId, count: usize) -
     let until = Instant::now() + TIMEOUT;
     while confirmed.len() < count {
         let next = tokio::time::timeout_at(until, deliveries.next()).await;
-        let (shard, frame) = next.unwrap_or_else(|_| panic!("{} handled", handled.len())).expect("legs run");
+        let (shard, frame) = next.unwrap_or_else(|_| panic!("{} handled", handled.len())).expect("the streams are open");
         match frame {
             deliver_response::Frame::Deliveries(frame) => {
                 for delivery in frame.deliveries {
                     if handled.len() == count {
                         break;
                     }
-                    // All have one key, so one at a time is out. The one that a lost consumer had counts as tried once.
+                    // All events share a key, so one is in flight at a time. The one that an earlier, lost consumer
+                    // held has used an attempt.
                     let tried_before = handled.is_empty() && delivery.offset > 0;
                     assert!((1..=1 + u32::from(tried_before)).contains(&delivery.attempt), "{delivery:?}");
                     handled.push(delivery.offset);
@@ -204,7 +205,7 @@ async fn handle(node: &TestNode, topic: TopicId, group: GroupId, count: usize) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_with_a_batch_is_said_at_once() {
+async fn reports_batch_errors_immediately() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     let mut publisher = node.forward.publisher(Caller::anonymous());
@@ -222,7 +223,7 @@ async fn what_is_wrong_with_a_batch_is_said_at_once() {
     publisher.push(unknown, good, Ack::Committed, soon, "unknown");
     let mut answers = BTreeMap::new();
     while !publisher.is_idle() {
-        answers.extend(timeout(TIMEOUT, publisher.answers()).await.expect("answers come"));
+        answers.extend(timeout(TIMEOUT, publisher.answers()).await.expect("results arrive"));
     }
     let code = |tag| answers[tag].as_ref().expect_err("refused").code();
     assert_eq!(code("flipped"), ErrorCode::InvalidArgument);
@@ -233,7 +234,7 @@ async fn what_is_wrong_with_a_batch_is_said_at_once() {
     node.stop().await;
 }
 
-/// Four large batches, each with a small one behind it that would find room where the large one has none.
+/// Returns four large batches, each followed by a small one that would fit into the queue when the large one does not.
 fn large_and_small(producer: Option<u64>) -> Vec<Bytes> {
     let mut first_sequence = 0;
     let pack = |number: u64| {
@@ -251,13 +252,13 @@ fn large_and_small(producer: Option<u64>) -> Vec<Bytes> {
     (0..8).map(pack).collect()
 }
 
-/// The shard has room for two large batches of the eight.
+/// The shard's queue holds only two of the eight large batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_waits_for_room_keeps_its_place_with_a_session_and_without() {
-    let room = bytesize::ByteSize::mib(9);
+async fn full_queue_preserves_order_with_and_without_producer_session() {
+    let capacity = bytesize::ByteSize::mib(9);
     let shards = ShardConfig {
-        queue_bytes_max: room,
-        shard_queue_bytes_max: room,
+        queue_bytes_max: capacity,
+        shard_queue_bytes_max: capacity,
         queue_timeout: TIMEOUT,
         ..ShardConfig::default()
     };
@@ -272,7 +273,7 @@ async fn what_waits_for_room_keeps_its_place_with_a_session_and_without() {
     for offsets in [plain, idempotent] {
         assert!(offsets.is_sorted_by_key(|(_, offset)| *offset), "{offsets:?}");
     }
-    assert_eq!(node.forward.inner.metrics.retries.get(), retries, "no gap was met");
+    assert_eq!(node.forward.inner.metrics.retries.get(), retries, "no sequence gap caused a retry");
     node.stop().await;
 }
 
@@ -281,12 +282,12 @@ fn range_of(delivery: &v1::Delivery) -> OffsetRange {
     OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
 }
 
-/// The next delivery to a consumer; the answers to acks that come before it are put aside.
+/// Returns a consumer's next delivery, skipping epoch frames and ack responses.
 async fn next_delivery(deliveries: &mut DeliveryStreams) -> (usize, v1::Delivery) {
     loop {
-        match timeout(AT_ONCE, deliveries.next()).await.expect("given out again at once").expect("legs run") {
+        match timeout(AT_ONCE, deliveries.next()).await.expect("prompt redelivery").expect("the streams are open") {
             (shard, deliver_response::Frame::Deliveries(frame)) => {
-                let [delivery] = frame.deliveries.try_into().expect("one of the key at a time");
+                let [delivery] = frame.deliveries.try_into().expect("one event per key at a time");
                 return (shard, delivery);
             }
             (_, deliver_response::Frame::Epoch(_) | deliver_response::Frame::Ack(_)) => {}
@@ -296,14 +297,14 @@ async fn next_delivery(deliveries: &mut DeliveryStreams) -> (usize, v1::Delivery
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_that_leaves_or_is_lost_gives_its_events_back_at_once() {
+async fn redelivers_promptly_when_consumer_leaves_or_is_lost() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     publish(&node, topic, 1, "k", batches(4, "k")).await;
     let group = node.group(topic).await;
     let spec = DeliverySpec { group: Some(group), credit: 9, room: 1 << 20, ..observer(topic) };
 
-    // In order: the ack on the way is committed and answered, and what came after it is not held.
+    // Graceful leave: the pending ack is committed and confirmed, and later deliveries are released.
     let mut first = node.forward.deliver(&spec);
     let (shard, delivery) = next_delivery(&mut first).await;
     assert_eq!((delivery.offset, delivery.attempt), (0, 1));
@@ -312,20 +313,20 @@ async fn a_consumer_that_leaves_or_is_lost_gives_its_events_back_at_once() {
     first.leave();
     assert!(!first.request(shard, deliver_request::Frame::Ack(ack), 1), "it has left");
     let mut answered = false;
-    while let Some((_, frame)) = timeout(TIMEOUT, first.next()).await.expect("the owner lets it go") {
+    while let Some((_, frame)) = timeout(TIMEOUT, first.next()).await.expect("the leader closes the stream") {
         if let deliver_response::Frame::Ack(answer) = frame {
             assert_eq!((answer.request_id, answer.refused), (5, vec![]));
             answered = true;
         }
     }
-    assert!(answered, "before the end");
+    assert!(answered, "the ack is confirmed before the stream ends");
 
-    // Lost, with its event in flight and credit for more: the owner is on this node.
+    // Lost consumer of a local leader, with an event in flight and unused credit.
     let mut second = node.forward.deliver(&spec);
     let (_, delivery) = next_delivery(&mut second).await;
     assert_eq!(delivery.offset, 1);
     let mut third = node.forward.deliver(&spec);
-    let joined = timeout(TIMEOUT, third.next()).await.expect("it joins").expect("legs run");
+    let joined = timeout(TIMEOUT, third.next()).await.expect("it joins").expect("the streams are open");
     assert!(matches!(joined.1, deliver_response::Frame::Epoch(_)), "{joined:?}");
     drop(second);
     let (_, again) = next_delivery(&mut third).await;
@@ -333,10 +334,10 @@ async fn a_consumer_that_leaves_or_is_lost_gives_its_events_back_at_once() {
     node.stop().await;
 }
 
-/// Its leg may be at work when a subscriber goes, and be told to end only after that. It must not try for ever to pass on what
-/// nobody takes: that would keep a worker from all other clients.
+/// A leg can still be running after its subscriber is gone and before it is cancelled. It must not spin on a closed
+/// channel, because that would starve the worker's other clients.
 #[test]
-fn a_shared_feed_ends_with_its_reader_in_the_middle_of_it() {
+fn shared_feed_stops_when_reader_disappears_mid_stream() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let ended = runtime.block_on(async {
@@ -344,9 +345,9 @@ fn a_shared_feed_ends_with_its_reader_in_the_middle_of_it() {
         let topic = node.topic(1).await;
         let spec = DeliverySpec { live_from: Some(BTreeMap::from([(0, 0)])), ..observer(topic) };
         let mut deliveries = node.forward.deliver(&spec);
-        // More batches than wait for a subscriber.
+        // More batches than a subscriber's queue holds.
         publish(&node, topic, 1, "k", batches(400, "k")).await;
-        timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let feeds = &node.forward.inner.metrics.shared_feeds;
         assert_eq!(feeds.get(), 1);
         deliveries.frames.close();
@@ -357,13 +358,13 @@ fn a_shared_feed_ends_with_its_reader_in_the_middle_of_it() {
         };
         timeout(TIMEOUT, ends).await.is_ok()
     });
-    // A task that never sleeps would hold this up for ever.
+    // A spinning task would block a normal runtime shutdown forever.
     runtime.shutdown_background();
-    assert!(ended, "it still has an observer");
+    assert!(ended, "the feed still has an observer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disks_are_told_where_nobody_owns_the_partition() {
+async fn reports_disk_full_when_partition_has_no_leader() {
     let disk = MemoryDisk::default();
     let node = node(&disk).await;
     let topic = node.topic(1).await;

@@ -98,7 +98,7 @@ impl OutboxRelay {
             if sequence != next || count == PRODUCER_BATCHES_KEPT || bytes >= TURN_BYTES_MAX {
                 continue;
             }
-            // A record that is left out causes a gap, which renumbers the others.
+            // Omitting a record causes a sequence gap, after which the others are renumbered.
             match self.pack(shard, &record).await {
                 Ok(Some(packed)) => {
                     next_sequence.insert(partition, (sequence + 1, count + 1));

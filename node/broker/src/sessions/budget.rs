@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What an event, or a batch, takes while it has no answer, beside its bytes: its place in a batch, its name, its answer.
-pub(crate) const EVENT_BYTES: usize = 256;
+/// The memory overhead charged for each unacknowledged event or batch: its slot in a batch, its tag and its result.
+pub(crate) const EVENT_BYTES/*=>EVENT_OVERHEAD_BYTES*/: usize = 256;
 
-/// The budget. Cheap to clone.
+/// A pool of bytes with a FIFO wait queue. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ByteBudget {
     bytes: Arc<Semaphore>,
     bytes_max: usize,
 }
 
-/// What one request or stream has reserved of it; given back piece by piece, and the rest at the end.
+/// The bytes that one request or stream has reserved. They can be released in parts, and the rest is released on drop.
 pub(crate) struct Reservation {
     budget: ByteBudget,
     bytes: usize,
@@ -26,17 +26,17 @@ impl ByteBudget {
         ByteBudget { bytes: Arc::new(Semaphore::new(bytes_max)), bytes_max }
     }
 
-    /// A reservation of nothing, to add to.
+    /// Returns an empty reservation.
     pub(crate) fn reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0 }
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn give_back/*=>release*/(&self, bytes: usize) {
         self.bytes.add_permits(bytes);
-        assert!(self.bytes.available_permits() <= self.bytes_max, "nobody gives back more than was reserved");
+        assert!(self.bytes.available_permits() <= self.bytes_max, "released more bytes than were reserved");
     }
 
-    /// Waits in line for so many bytes. More than there is at all counts as all there is.
+    /// Waits for `bytes`, in FIFO order. A request larger than the whole budget is capped to the budget.
     pub(crate) async fn wait(self, bytes: usize) -> OwnedSemaphorePermit {
         let permits = u32::try_from(bytes.min(self.bytes_max)).expect("bytes_max fits");
         self.bytes.acquire_many_owned(permits).await.expect("the semaphore is never closed")
@@ -44,7 +44,7 @@ impl ByteBudget {
 }
 
 impl Reservation {
-    /// Reserves more if it is there at once.
+    /// Reserves `bytes` more if they are available immediately.
     pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
         let permits = u32::try_from(bytes.min(self.budget.bytes_max)).expect("bytes_max fits");
         match self.budget.bytes.clone().try_acquire_many_owned(permits) {
@@ -56,21 +56,20 @@ impl Reservation {
         }
     }
 
-    /// Adds what was waited for.
+    /// Adds a permit from `ByteBudget::wait`.
     pub(crate) fn add(&mut self, permit: OwnedSemaphorePermit) {
         self.bytes += permit.num_permits();
-        assert!(self.bytes <= self.budget.bytes_max, "nobody reserves more than there is");
+        assert!(self.bytes <= self.budget.bytes_max, "reserved more bytes than the budget has");
         permit.forget();
     }
 
-    /// Gives some back.
+    /// Returns up to `bytes` to the budget.
     pub(super) fn release(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         self.budget.give_back(bytes);
     }
 
-    /// Bytes that are reserved.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -87,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_come_back_by_pieces_and_at_the_end() {
+    async fn releases_bytes_in_parts_and_on_drop() {
         let budget = ByteBudget::new(100);
         let mut reserved = budget.reservation();
         assert!(reserved.try_add(90));
@@ -98,6 +97,6 @@ mod tests {
         drop(reserved);
         let mut reserved = budget.reservation();
         reserved.add(budget.clone().wait(1000).await);
-        assert_eq!(reserved.bytes(), 100, "no request waits for ever");
+        assert_eq!(reserved.bytes(), 100, "an oversized request is capped");
     }
 }

@@ -1,13 +1,13 @@
 //! Distributes a subscriber's credit (prefetch limit) over the shards that deliver to it.
 
-/// Credit that the shards hold. Decides only.
-pub(super) struct Split {
+/// Tracks the credit that each shard holds, and computes new grants. Does no I/O.
+pub(super) struct Split/*=>CreditSplit*/ {
     held: Vec<u64>,
 }
 
 impl Split {
-    /// What each of `shards` gets of `credit` at first: an equal share, at least 1, so that none is shut out. What
-    /// comes of it beyond the subscriber's credit waits at this node.
+    /// Returns each shard's initial credit: an equal share, but at least 1 so that no shard starves. Deliveries that
+    /// exceed the subscriber's credit are buffered on this node.
     pub(super) fn share(shards: usize, credit: u64) -> u64 {
         (credit / shards.max(1) as u64).max(1)
     }
@@ -16,30 +16,31 @@ impl Split {
         Split { held: vec![share; shards] }
     }
 
-    /// A shard has used some.
+    /// Records that a shard has used credit.
     pub(super) fn used(&mut self, shard: usize, credit: u64) {
         self.held[shard] = self.held[shard].saturating_sub(credit);
     }
 
-    /// A shard has got more.
-    pub(super) fn given(&mut self, shard: usize, credit: u64) {
+    /// Records a grant to a shard.
+    pub(super) fn given/*=>granted*/(&mut self, shard: usize, credit: u64) {
         self.held[shard] = self.held[shard].saturating_add(credit);
     }
 
-    /// How more is to be given: to those first that hold least. Returns what each shard is to get; 0 is left out.
-    pub(super) fn give(&self, credit: u64) -> Vec<(usize, u64)> {
+    /// Divides `credit` among the shards, favouring those that hold the least. Returns the non-zero grants without
+    /// recording them.
+    pub(super) fn give/*=>distribute*/(&self, credit: u64) -> Vec<(usize, u64)> {
         let mut order: Vec<usize> = (0..self.held.len()).collect();
         order.sort_by_key(|shard| self.held[*shard]);
         let mut grants = vec![0; self.held.len()];
         let mut left = credit;
-        // Raise the lowest to the level of the next until all is given.
+        // Raise the lowest shards to the level of the next one until the credit is used up.
         for count in 1..=order.len() {
             let level = self.held[order[count - 1]];
             let next = order.get(count).map_or(u64::MAX, |shard| self.held[*shard]);
-            let room = (next - level).saturating_mul(count as u64);
-            let now = left.min(room);
-            for (place, shard) in order[..count].iter().enumerate() {
-                let share = now / count as u64 + u64::from((place as u64) < now % count as u64);
+            let capacity = (next - level).saturating_mul(count as u64);
+            let now = left.min(capacity);
+            for (rank, shard) in order[..count].iter().enumerate() {
+                let share = now / count as u64 + u64::from((rank as u64) < now % count as u64);
                 grants[*shard] += share;
             }
             left -= now;
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_hold_least_get_first() {
+    fn grants_first_to_shards_with_least_credit() {
         let mut split = Split::new(3, Split::share(3, 30));
         assert_eq!(split.held, vec![10, 10, 10]);
         split.used(1, 10);

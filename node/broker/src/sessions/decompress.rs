@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use weft_batch::{Batch, BatchError, Header};
 
-/// The batches that somebody still has.
+/// A cache of the decompressed batches that some observer still references.
 pub(super) struct PlainBatches {
     known: Mutex<BTreeMap<Name, Weak<Plain>>>,
     held: Gauge,
 }
 
-/// Topic, partition, first offset, and the sum of the body as it is stored.
-type Name = (u32, u32, u64, u32);
+/// Identifies a batch: topic, partition, base offset and the CRC of the stored body.
+type Name/*=>BatchKey*/ = (u32, u32, u64, u32);
 
 struct Plain {
     bytes: Bytes,
@@ -29,7 +29,7 @@ impl Drop for Plain {
     }
 }
 
-struct Shared(Arc<Plain>);
+struct Shared/*=>SharedPlain*/(Arc<Plain>);
 
 impl AsRef<[u8]> for Shared {
     fn as_ref(&self) -> &[u8] {
@@ -38,29 +38,29 @@ impl AsRef<[u8]> for Shared {
 }
 
 impl PlainBatches {
-    /// None yet. `held`: shows their bytes.
+    /// Creates an empty cache that reports its size in `held`.
     pub(super) fn new(held: Gauge) -> PlainBatches {
         PlainBatches { known: Mutex::default(), held }
     }
 
-    /// A stored batch without compression.
+    /// Returns a stored batch in decompressed form.
     ///
     /// # Errors
-    /// As of [`Batch::plain`].
-    pub(super) fn of(&self, packed: &Bytes) -> Result<Bytes, BatchError> {
+    /// As for [`Batch::plain`].
+    pub(super) fn of/*=>decompress*/(&self, packed: &Bytes) -> Result<Bytes, BatchError> {
         let batch = Batch::parse(packed.clone())?;
         let Header { topic, partition, base_offset, body_crc, .. } = *batch.header();
-        let name = (topic, partition, base_offset, body_crc);
-        if let Some(known) = self.known.lock().get(&name).and_then(Weak::upgrade) {
+        let key = (topic, partition, base_offset, body_crc);
+        if let Some(known) = self.known.lock().get(&key).and_then(Weak::upgrade) {
             return Ok(Bytes::from_owner(Shared(known)));
         }
-        // Without the lock: two who come at once may have one each.
+        // Decompress outside the lock. Concurrent callers may then each get their own copy.
         let bytes = batch.plain()?.bytes().clone();
         self.held.inc_by(bytes.len() as i64);
         let plain = Arc::new(Plain { bytes, held: self.held.clone() });
         let mut known = self.known.lock();
         known.retain(|_, plain| plain.strong_count() > 0);
-        known.insert(name, Arc::downgrade(&plain));
+        known.insert(key, Arc::downgrade(&plain));
         Ok(Bytes::from_owner(Shared(plain)))
     }
 }
@@ -73,20 +73,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn observers_that_are_at_one_place_share_a_batch() {
+    fn observers_share_decompressed_batch() {
         let mut packer = Packer::new(Limits { compression: Compression::Lz4, ..Limits::default() });
         packer.push(&Event { data: vec![7; 10_000].into(), ..Event::default() }, 1).expect("it fits");
         let packed = packer.finish(Some((7, 3)), None).expect("an event");
         let held = Gauge::default();
         let stored = packed.len();
         let batches = PlainBatches::new(held.clone());
-        let plain = || batches.of(&packed).expect("it is whole");
+        let plain = || batches.of(&packed).expect("the batch is valid");
         let one = plain();
         let other = plain();
         assert!(stored < 1_000 && one.len() > 10_000 && one.as_ptr() == other.as_ptr());
         assert_eq!(held.get(), one.len() as i64);
         drop(one);
-        assert_eq!(held.get(), other.len() as i64, "somebody has it still");
+        assert_eq!(held.get(), other.len() as i64, "one reference remains");
         drop(other);
         assert_eq!(held.get(), 0);
         assert_eq!(plain().len() as i64, Batch::parse(packed.clone()).expect("a batch").plain_len() as i64);

@@ -16,45 +16,46 @@ use super::SessionManager;
 use super::credit::Split;
 use crate::forward::{DeliverySpec, DeliveryStreams, end_of};
 
-/// How long events wait for a client that takes none.
+/// How long a client may read nothing before its feed pauses.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
-/// Bytes of them that wait for longer: they are there at once when the client comes back.
-const KEPT_BYTES: usize = 64 << 10;
-/// What a batch takes beside its bytes. One that says how far a filter has come has no others.
+/// Bytes that stay buffered during a pause, so that a returning client gets events immediately.
+const KEPT_BYTES/*=>PAUSED_BYTES_MAX*/: usize = 64 << 10;
+/// The memory overhead charged per frame. A frame that only reports a filter's progress has no other bytes.
 const FRAME_BYTES: usize = 128;
-/// Bytes that owners send ahead before it is known how fast the client reads.
-const FIRST_BYTES: u64 = 1 << 20;
-/// How long owners may take to say where partitions end.
+/// The initial prefetch in bytes, before the client's speed is known.
+const FIRST_BYTES/*=>INITIAL_PREFETCH_BYTES*/: u64 = 1 << 20;
+/// Timeout for querying the end offsets of the partitions.
 const ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What an observer has here, and how it goes on from there.
-pub(super) struct Feed {
-    events: SessionManager,
-    /// Its partitions begin behind what has left for the client.
+/// The batches buffered for an observer, and the position from which its streams are reopened after a pause.
+pub(super) struct Feed/*=>ObserverFeed*/ {
+    events/*=>sessions*/: SessionManager,
+    /// Its offsets advance past each batch that is passed to the client.
     spec: DeliverySpec,
-    /// Batches that wait for the client, each with its shard.
+    /// The buffered batches, each with its shard.
     held: VecDeque<(usize, PackedFrame)>,
     held_bytes: usize,
-    /// Of a pause: where the batches begin that were let go, by partition.
-    let_go: BTreeMap<u32, u64>,
-    /// Bytes that owners may send ahead beyond those of the beginning.
-    more: u64,
-    /// When the client last took something.
-    taken_at: Instant,
+    /// During a pause, the offset of the first dropped batch in each partition.
+    let_go/*=>dropped_from*/: BTreeMap<u32, u64>,
+    /// How far the prefetch has grown beyond its initial size, in bytes.
+    more/*=>extra_prefetch_bytes*/: u64,
+    /// When the client last read something.
+    taken_at/*=>last_read_at*/: Instant,
     paused: bool,
     _observer: Arc<()>,
     _counted: GaugeGuard,
 }
 
-/// Bytes that each of so many shards may send an observer ahead at first.
-pub(super) fn first_bytes(events: &SessionManager, shards: usize) -> u64 {
-    Split::share(shards, ahead_bytes_max(events).min(FIRST_BYTES))
+/// Returns an observer's initial credit per shard, in bytes.
+pub(super) fn first_bytes/*=>initial_credit*/(sessions: &SessionManager, shards: usize) -> u64 {
+    Split::share(shards, ahead_bytes_max(sessions).min(FIRST_BYTES))
 }
 
-/// The most that owners may send an observer ahead: its part of what the node has for all of them.
-fn ahead_bytes_max(events: &SessionManager) -> u64 {
-    let config = &events.inner.config;
-    let observers = Arc::strong_count(&events.inner.observers) - 1;
+/// Returns an observer's prefetch limit: its share of `events.observers_bytes_max`, capped at
+/// `events.observer_bytes_max`.
+fn ahead_bytes_max/*=>prefetch_bytes_max*/(sessions: &SessionManager) -> u64 {
+    let config = &sessions.inner.config;
+    let observers = Arc::strong_count(&sessions.inner.observers) - 1;
     let part = config.observers_bytes_max.as_u64() / observers.max(1) as u64;
     part.min(config.observer_bytes_max.as_u64())
 }
@@ -64,10 +65,10 @@ fn bytes_of(frame: &PackedFrame) -> usize {
 }
 
 impl Feed {
-    /// That of an observer which reads as `spec` says.
-    pub(super) fn new(events: &SessionManager, spec: DeliverySpec) -> Feed {
+    /// Creates the feed of an observer whose streams were opened with `spec`.
+    pub(super) fn new(sessions: &SessionManager, spec: DeliverySpec) -> Feed {
         Feed {
-            events: events.clone(),
+            events: sessions.clone(),
             spec,
             held: VecDeque::new(),
             held_bytes: 0,
@@ -75,12 +76,12 @@ impl Feed {
             more: 0,
             taken_at: Instant::now(),
             paused: false,
-            _observer: events.inner.observers.clone(),
-            _counted: GaugeGuard::new(events.inner.metrics.observers.clone()),
+            _observer: sessions.inner.observers.clone(),
+            _counted: GaugeGuard::new(sessions.inner.metrics.observers.clone()),
         }
     }
 
-    /// Has a batch of a shard wait for the client, unless it pauses.
+    /// Buffers a batch for the client. During a pause, drops it and records where to reread.
     pub(super) fn hold(&mut self, shard: usize, frame: PackedFrame) {
         if self.paused {
             self.let_go.entry(frame.partition).or_insert(frame.from_offset);
@@ -90,18 +91,18 @@ impl Feed {
         self.held.push_back((shard, frame));
     }
 
-    /// The next batch, and what its shard may send for it: nothing in a pause.
+    /// Returns the next batch, with its shard and the credit to grant that shard. The credit is 0 during a pause.
     pub(super) fn pop(&mut self) -> Option<((usize, u64), PackedFrame)> {
         let (shard, frame) = self.held.pop_front()?;
         self.held_bytes -= bytes_of(&frame);
         self.pass(&frame);
-        let again = if self.paused { 0 } else { self.again(frame.packed.len() as u64) };
-        Some(((shard, again), frame))
+        let credit = if self.paused { 0 } else { self.again(frame.packed.len() as u64) };
+        Some(((shard, credit), frame))
     }
 
-    /// What may come in place of so many bytes. It is more for a client that keeps up: that would wait for each batch to come all the
-    /// way from its owner.
-    fn again(&mut self, bytes: u64) -> u64 {
+    /// Returns the credit that replaces `bytes` consumed. If the client has drained the buffer, the prefetch grows, so
+    /// that the client does not wait a round trip to the leader for each batch.
+    fn again/*=>refill_credit*/(&mut self, bytes: u64) -> u64 {
         if !self.held.is_empty() {
             return bytes;
         }
@@ -110,32 +111,33 @@ impl Feed {
         bytes + more
     }
 
-    /// A batch without compression. One that cannot be decompressed stays as it is: the client says what is wrong with it.
+    /// Decompresses a batch. On failure, returns it unchanged, so that the client reports the error.
     pub(super) fn plain(&self, packed: Bytes) -> Bytes {
         self.events.inner.plain.of(&packed).unwrap_or(packed)
     }
 
-    /// Goes on behind a batch.
-    fn pass(&mut self, frame: &PackedFrame) {
+    /// Advances the observer's position past a batch.
+    fn pass/*=>advance_past*/(&mut self, frame: &PackedFrame) {
         let next = self.spec.partitions.entry(frame.partition).or_default();
         *next = end_of(frame).max(*next);
     }
 
-    /// The client has taken something.
-    pub(super) fn taken(&mut self) {
+    /// Records that the client has read something.
+    pub(super) fn taken/*=>record_read*/(&mut self) {
         self.taken_at = Instant::now();
     }
 
-    /// When it is to pause, unless the client takes something before.
+    /// Returns when the feed should pause unless the client reads first.
     pub(super) fn pause_at(&self) -> Option<Instant> {
         (!self.paused && self.held_bytes > KEPT_BYTES).then(|| self.taken_at + PAUSE_AFTER)
     }
 
-    /// Lets go of what waits, and of what comes. That ends soon, for owners may send no more; they still list the observer.
+    /// Drops the buffer except for its first `PAUSED_BYTES_MAX`, and drops further batches. Those stop soon, because
+    /// the leaders get no more credit. The streams stay open, so that the leaders still list the observer.
     pub(super) fn pause(&mut self) {
         self.held_bytes = 0;
         for (shard, frame) in std::mem::take(&mut self.held) {
-            // What is kept comes before all that is not.
+            // Keep only a prefix: once one batch is dropped, all later ones are.
             self.paused |= self.held_bytes + bytes_of(&frame) > KEPT_BYTES;
             self.hold(shard, frame);
         }
@@ -143,12 +145,12 @@ impl Feed {
         self.events.inner.metrics.observer_pauses.inc();
     }
 
-    /// Whether it has paused, and the client has come to the end of what was kept.
+    /// Whether the feed is paused and the client has read the remaining buffer.
     pub(super) fn may_resume(&self) -> bool {
         self.paused && self.held.is_empty()
     }
 
-    /// Reads on, in place of `deliveries`.
+    /// Ends the pause, and returns new streams that replace `deliveries`.
     pub(super) async fn resume(&mut self, deliveries: &mut DeliveryStreams) -> DeliveryStreams {
         let forward = &self.events.inner.forward;
         if let Some(live_from) = &mut self.spec.live_from {
@@ -156,7 +158,7 @@ impl Feed {
             let partitions = self.spec.partitions.keys().map(|index| PartitionId { topic, index: *index });
             let partitions: Vec<PartitionId> = partitions.collect();
             let ends = forward.stats(&self.spec.caller, &partitions, None, ENDS_TIMEOUT).await;
-            // Where an owner does not answer it reads on its own, until it pauses again.
+            // Without a leader's end offset, the observer uses no shared feed for that shard until its next pause.
             *live_from = ends.iter().map(|stat| (stat.partition, stat.end_offset)).collect();
         }
         self.go_on(deliveries);
@@ -165,8 +167,8 @@ impl Feed {
         self.events.inner.forward.deliver(&self.spec)
     }
 
-    /// Begins where the first batch was let go, or behind all that has come.
-    fn go_on(&mut self, deliveries: &mut DeliveryStreams) {
+    /// Moves each partition's position to its first dropped batch or, if none was dropped, past everything received.
+    fn go_on/*=>set_resume_offsets*/(&mut self, deliveries: &mut DeliveryStreams) {
         let mut begins = deliveries.reached();
         while let Some((shard, frame)) = deliveries.ready() {
             if let Frame::Packed(frame) = frame {
@@ -174,7 +176,9 @@ impl Feed {
             }
         }
         begins.extend(std::mem::take(&mut self.let_go));
-        // What a filter has passed over is not read again: by now it may be gone. One that is to end has to hear of it, though.
+        // Do not reread events that a filter skipped, because retention may have deleted them by now. An observer that
+        // reads until the end has no `live_from` and does reread them, because it needs their progress frames to
+        // finish.
         if self.spec.live_from.is_some() {
             for (partition, offset) in begins {
                 let next = self.spec.partitions.entry(partition).or_default();

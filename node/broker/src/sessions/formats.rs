@@ -10,9 +10,10 @@ use weft_proto::v1::Event;
 use super::SessionManager;
 use super::polled::{QualifiedName, event};
 
-/// The header that says why data is not in the format that was asked for.
-const WHY_KEPT: &str = "conversionerror";
-/// What conversion may make of the events of one call together. With all beside them that fits the 4 MiB that gRPC takes by default.
+/// The header that explains why the data is not in the requested format.
+const WHY_KEPT/*=>CONVERSION_ERROR_HEADER*/: &str = "conversionerror";
+/// Maximum size of one handler call's events after conversion. With the rest of the request, this fits gRPC's default
+/// limit of 4 MiB.
 const BATCH_BYTES_MAX: usize = 3 << 20;
 
 impl SessionManager {
@@ -48,12 +49,13 @@ impl SessionManager {
     }
 }
 
-/// Converts the events of a call. Those for which a batch has no room then stay as they were, with the reason.
+/// Converts the events of a handler call. An event that would grow a batch past `BATCH_BYTES_MAX` stays unconverted,
+/// with the reason in a header.
 fn convert_batch(events: &mut [PushEvent], accept: &Accept, converted: impl Fn(Event, Option<&Accept>) -> Event) {
     let is_batch = events.len() > 1;
     let mut bytes = events.iter().map(|pushed| pushed.event.len()).sum::<usize>();
     for pushed in events {
-        // What cannot be read goes on as it is: its handler says so.
+        // Pass an undecodable event on unchanged, so that its handler reports the error.
         let Ok(read) = event(pushed.event.clone()) else { continue };
         bytes -= pushed.event.len();
         let mut written = converted(read.clone(), Some(accept));
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conversion_leaves_a_batch_within_what_grpc_takes() {
+    fn converted_batch_stays_within_grpc_limit() {
         let small = Event { data: vec![0; 60_000].into(), ..Event::default() };
         let mut events = vec![PushEvent { event: small.encode_to_vec().into(), ..PushEvent::default() }; 16];
         convert_batch(&mut events, &Accept::default(), |event, accept| match accept {

@@ -15,41 +15,41 @@ use super::SessionManager;
 
 /// The consumer groups that a request's or stream's publishes wait for, and the timeout.
 #[derive(Clone)]
-pub struct Waits {
-    /// Ids; none: all groups that there are.
+pub struct Waits/*=>HandledSpec*/ {
+    /// Group IDs. Empty means all groups.
     pub(crate) groups: Vec<u32>,
     timeout: Duration,
-    /// The client's own: it is told before that its events are stored.
+    /// Shortly before the client's deadline, so that the client still learns that its events are stored.
     deadline: Option<Instant>,
     caller: Caller,
     topic: TopicId,
 }
 
-/// Left of a client's deadline for the answer.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
+/// The part of a client's deadline that is reserved for sending the response.
+const ANSWER_TIME/*=>RESPONSE_MARGIN*/: Duration = Duration::from_millis(100);
 
 impl Waits {
-    /// The same for a client that waits for its answer until `deadline`.
+    /// Limits the wait so that the response reaches the client before `deadline`.
     pub(super) fn until(self, deadline: Option<Instant>) -> Waits {
         Waits { deadline: deadline.and_then(|deadline| deadline.checked_sub(ANSWER_TIME)), ..self }
     }
 }
 
 /// The result of waiting for consumer groups.
-pub struct Waited {
-    /// With what the groups have come to; COMMITTED still if that did not become known.
+pub struct Waited/*=>HandledOutcome*/ {
+    /// The receipt with the groups' results. Its level is still COMMITTED if they are unknown.
     pub(crate) receipt: Receipt,
-    /// It was cut short: this node is stopping, and another one can be asked.
-    pub(super) leaving: bool,
+    /// Whether shutdown interrupted the wait. The client can get the results from another node.
+    pub(super) leaving/*=>interrupted*/: bool,
 }
 
 impl SessionManager {
-    /// Resolves the groups that publishes wait for. Returns `None` if there are none.
+    /// Resolves the groups that publishes wait for. Returns `None` unless the ack level is HANDLED.
     ///
     /// # Errors
     ///
     /// `UNKNOWN_GROUP` or `INVALID_ARGUMENT`.
-    pub async fn waits(
+    pub async fn waits/*=>handled_spec*/(
         &self,
         caller: &Caller,
         topic: &TopicRecord,
@@ -60,7 +60,7 @@ impl SessionManager {
         let topic = TopicId(topic.id);
         let mut registry = self.inner.forward.view().registry.clone();
         if groups.iter().any(|name| registry.group(topic, name).is_none()) {
-            // It may be newer than this node's copy.
+            // The group may be newer than this node's copy of the registry.
             registry = self.inner.registry.read(self.inner.config.open_timeout).await?;
         }
         let id = |name: &String| {
@@ -74,8 +74,10 @@ impl SessionManager {
     }
 
     /// Waits until the groups have processed the events of a receipt.
-    pub fn outcome(&self, waits: &Waits, receipt: Receipt) -> BoxFuture<'static, Waited> {
-        let (sessions, waits, until) = (self.clone(), waits.clone(), Instant::now() + waits.timeout);
+    pub fn outcome/*=>await_handled*/(&self, waits: &Waits, receipt: Receipt) -> BoxFuture<'static, Waited> {
+        let sessions = self.clone();
+        let waits = waits.clone();
+        let until = Instant::now() + waits.timeout;
         let until = waits.deadline.map_or(until, |deadline| deadline.min(until));
         let partition = PartitionId { topic: waits.topic, index: receipt.partition };
         async move {

@@ -1,7 +1,7 @@
 //! Isolation of suspects: events that were in flight when a consumer crashed or missed its ack deadline.
 //!
 //! Only the session sees a client's deliveries from all shards. It passes a suspect on when the client has nothing else, and then
-//! nothing until the suspect is settled. It also tells the shard which event the client has alone, because only that one may be
+//! nothing until the suspect is settled. It also reports to the shard which event the client has alone, because only that one may be
 //! dead-lettered for a crash. Groups without `max_deliveries` skip all of this.
 
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ impl Isolation {
         self.unsettled.values().copied().max().filter(|deadline| now < *deadline)
     }
 
-    /// Records that a delivery goes to the client. Returns what the shards must be told.
+    /// Records that a delivery goes to the client. Returns the reports to send to the shards.
     pub(super) fn sent(&mut self, delivery: &Delivery, range: OffsetRange, now: Instant) -> [Option<SoleDelivery>; 2] {
         if self.max_deliveries == 0 {
             return [None, None];

@@ -65,13 +65,13 @@ pub struct SessionMetrics {
 }
 
 impl SessionMetrics {
-    /// A publish is refused because its namespace has no quota left.
+    /// Counts a publish that was rejected because its namespace's quota is exhausted.
     pub(super) fn refused_by_quota(&self) {
         self.overloaded.inc();
         self.over_quota.inc();
     }
 
-    /// All that is known of what namespaces store.
+    /// Replaces the stored-bytes gauges of all namespaces.
     pub(super) fn stored(&self, all: Vec<NamespaceBytes>) {
         self.stored_bytes.clear();
         for NamespaceBytes { namespace, bytes } in all {

@@ -70,7 +70,7 @@ use crate::forward::Forwarder;
 pub const RESPONSES_WAITING_MAX: usize = 4;
 
 /// How long a client may take to send a stream's first frame.
-const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_TIMEOUT/*=>FIRST_FRAME_TIMEOUT*/: Duration = Duration::from_secs(10);
 
 /// Opens sessions for all frontends of a node. Cheap to clone.
 #[derive(Clone)]
@@ -84,11 +84,11 @@ pub(crate) struct Inner {
     pub(crate) config: EventsConfig,
     pub(crate) metrics: SessionMetrics,
     pub(crate) host: Arc<dyn Host>,
-    /// The node leaves: streams end in order.
+    /// Cancelled when the node shuts down, which ends streams gracefully.
     pub(crate) stop: CancellationToken,
     pub(crate) budget: ByteBudget,
     inboxes: ReplyInboxes,
-    /// Everybody may do everything.
+    /// Whether access control is disabled.
     is_open: bool,
     audit: AuditLog,
     /// This node's shares of the namespace quotas.
@@ -97,10 +97,10 @@ pub(crate) struct Inner {
     schemas: schemas::Schemas,
     plain: PlainBatches,
     idle_producers: pipeline::IdleProducers,
-    /// The feed of each observer holds a clone, so its references count them.
+    /// Each observer's feed holds a clone, so the reference count gives the number of observers.
     observers: Arc<()>,
-    /// Where the events without a key of the next unary publish go.
-    turn: std::sync::atomic::AtomicU32,
+    /// The round-robin counter that picks the partition for keyless events of unary publishes.
+    turn/*=>round_robin*/: std::sync::atomic::AtomicU32,
 }
 
 impl SessionManager {
@@ -157,7 +157,7 @@ impl SessionManager {
     }
 
     /// Returns the error that ends streams at shutdown.
-    pub fn leaving(&self) -> Error {
+    pub fn leaving/*=>shutdown_error*/(&self) -> Error {
         weft_api::error(ErrorCode::NotReady, "this node is shutting down; reconnect to another node")
     }
 
@@ -176,8 +176,8 @@ impl SessionManager {
         }
     }
 
-    /// Resolves when a caller may not do that any more.
-    async fn refused(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Error {
+    /// Resolves with the error once the caller loses the permission.
+    async fn refused/*=>access_revoked*/(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Error {
         let mut view = self.inner.registry.view();
         loop {
             if let Err(refusal) = self.check(caller, wants, on) {
@@ -221,7 +221,7 @@ impl SessionManager {
         self.inner.forward.view().registry.level() >= COMPRESSION
     }
 
-    /// How the node compresses what it packs.
+    /// Returns the compression for batches that this node packs.
     fn compression(&self) -> Compression {
         if self.may_compress() { self.inner.config.compression.into() } else { Compression::None }
     }
@@ -312,23 +312,24 @@ impl SessionManager {
     }
 }
 
-/// The first frame of a client's stream; `None` if there is none.
+/// Waits for the first frame of a client's stream. Returns `None` if the stream ends without one.
 ///
 /// # Errors
-/// The stream's, and `INVALID_ARGUMENT` when the frame does not come.
+/// The stream's error, or `INVALID_ARGUMENT` on timeout.
 async fn first_frame<T, E: ProtocolError>(
     requests: &mut (impl Stream<Item = Result<T, E>> + Unpin),
 ) -> Result<Option<T>, E> {
     let first = tokio::time::timeout(FIRST_TIMEOUT, requests.next()).await.map_err(|_| {
         let message =
-            format!("no `open` frame arrived within {FIRST_TIMEOUT:?}; send it as the first frame of the stream");
+            format!("no `open` frame arrived within {FIRST_FRAME_TIMEOUT:?}; send it as the first frame of the stream");
         E::of(weft_api::error(ErrorCode::InvalidArgument, message))
     })?;
     first.transpose()
 }
 
-/// An owner knows a topic that was deleted by its id alone; clients know its name.
-pub(crate) fn named(error: Error, topic: &str) -> Error {
+/// Puts the topic's name into an `UNKNOWN_TOPIC` error. A shard leader knows only the ID of a deleted topic, and
+/// clients only its name.
+pub(crate) fn named/*=>with_topic_name*/(error: Error, topic: &str) -> Error {
     match error.code() {
         ErrorCode::UnknownTopic => Error { message: format!("topic {topic} was deleted"), ..error },
         _ => error,

@@ -13,38 +13,38 @@ use weft_proto::internal::v1::{ObserverSeen, ObserversSeen};
 
 use super::SessionManager;
 
-/// Names of one command.
+/// Maximum number of names in one registry command.
 const NAMES_MAX: usize = 1_000;
-/// What comes and goes meanwhile is told together.
-const GATHER: Duration = Duration::from_secs(1);
-/// Who stays connected is told again after this.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// How long changes are collected before they are reported together.
+const GATHER/*=>REPORT_DELAY*/: Duration = Duration::from_secs(1);
+/// Observers that stay connected are reported again after this long without a change.
+const AGAIN_AFTER/*=>REFRESH_AFTER*/: Duration = Duration::from_secs(60);
 
 type Key = (TopicId, String);
 
 /// The named observers of this node.
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct Names/*=>ObserverNames*/ {
     state: Mutex<State>,
     changed: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// How often each is connected.
-    here: BTreeMap<Key, u32>,
-    /// Those that have come or gone since the registry was told.
-    news: BTreeSet<Key>,
+    /// The number of open subscriptions for each name.
+    here/*=>connected*/: BTreeMap<Key, u32>,
+    /// The observers that have connected or disconnected since the last report.
+    news/*=>unreported*/: BTreeSet<Key>,
 }
 
-/// A named observer's place; dropped, it has gone.
-pub(super) struct Named {
+/// Keeps a named observer registered until it is dropped.
+pub(super) struct Named/*=>ObserverNameGuard*/ {
     names: Arc<Names>,
     key: Key,
 }
 
 impl Names {
-    pub(super) fn enter(self: &Arc<Names>, topic: TopicId, name: String) -> Named {
+    pub(super) fn enter/*=>register*/(self: &Arc<Names>, topic: TopicId, name: String) -> Named {
         let key = (topic, name);
         let mut state = self.state.lock();
         *state.here.entry(key.clone()).or_default() += 1;
@@ -53,15 +53,15 @@ impl Names {
         Named { names: self.clone(), key }
     }
 
-    /// What is to be told; `all`: of those who stay, too.
+    /// Takes the observers to report. With `all`, includes those that stayed connected without a change.
     fn take(&self, all: bool) -> Vec<ObserverSeen> {
         let mut state = self.state.lock();
         if all {
             let State { here, news } = &mut *state;
             news.extend(here.keys().cloned());
         }
-        let told = std::mem::take(&mut state.news).into_iter();
-        told.map(|(topic, name)| ObserverSeen { topic: topic.0, name }).collect()
+        let unreported = std::mem::take(&mut state.news).into_iter();
+        unreported.map(|(topic, name)| ObserverSeen { topic: topic.0, name }).collect()
     }
 
     fn put_back(&self, seen: &[ObserverSeen]) {
@@ -86,7 +86,7 @@ impl Drop for Named {
 
 impl SessionManager {
     /// Reports named observers to the registry until shutdown.
-    pub async fn keep_names(self) {
+    pub async fn keep_names/*=>report_observers*/(self) {
         let names = self.inner.names.clone();
         loop {
             let quiet = timeout(AGAIN_AFTER, names.changed.notified()).await.is_err();
@@ -94,8 +94,8 @@ impl SessionManager {
             let seen = names.take(quiet);
             for seen in seen.chunks(NAMES_MAX) {
                 let command = Command::ObserversSeen(ObserversSeen { seen: seen.to_vec() });
-                if let Err(refused) = self.propose(&self.inner.registry.own(), command).await {
-                    tracing::debug!(reason = refused.message, "the registry is told later who observes");
+                if let Err(error) = self.propose(&self.inner.registry.own(), command).await {
+                    tracing::debug!(reason = error.message, "cannot report observers to the registry; will retry");
                     names.put_back(seen);
                 }
             }
@@ -108,20 +108,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_comes_goes_and_stays_is_told() {
+    fn reports_connected_disconnected_and_remaining_observers() {
         let names = Arc::<Names>::default();
-        let told = |all| names.take(all).into_iter().map(|seen| seen.name).collect::<Vec<_>>();
+        let reported = |all| names.take(all).into_iter().map(|seen| seen.name).collect::<Vec<_>>();
         let topic = TopicId(1);
         let one = names.enter(topic, "a".into());
         let again = names.enter(topic, "a".into());
         let other = names.enter(topic, "b".into());
-        assert_eq!(told(false), ["a", "b"]);
-        assert!(told(false).is_empty());
+        assert_eq!(reported(false), ["a", "b"]);
+        assert!(reported(false).is_empty());
         drop(other);
-        assert_eq!(told(false), ["b"], "when it was here last");
+        assert_eq!(reported(false), ["b"], "a disconnect updates the last-seen time");
         drop(one);
-        assert_eq!((told(false), told(true)), (vec!["a".into()], vec!["a".into()]), "it is still here, by another");
+        assert_eq!((reported(false), reported(true)), (vec!["a".into()], vec!["a".into()]), "a second connection keeps the name registered");
         drop(again);
-        assert_eq!((told(false), told(true)), (vec!["a".into()], vec![]));
+        assert_eq!((reported(false), reported(true)), (vec!["a".into()], vec![]));
     }
 }

@@ -26,20 +26,20 @@ pub(super) fn check_level(registry: &Registry, event: &Event) -> Result<(), Erro
     if has_extended_fields(event) { registry.knows(EXTENDED_EVENTS) } else { Ok(()) }
 }
 
-/// A batch and the names of its events, in order.
-pub(super) struct Packed<T> {
+/// A batch and the tags of its events, in order.
+pub(super) struct Packed/*=>TaggedBatch*/<T> {
     pub(super) partition: PartitionId,
     pub(super) batch: Bytes,
-    pub(super) names: Vec<T>,
+    pub(super) names/*=>tags*/: Vec<T>,
 }
 
-/// Packs a topic's events. `T` names an event for its answer.
-pub(super) struct Packing<T> {
+/// Packs a topic's events. `T` is the caller's tag for matching an event with its result.
+pub(super) struct Packing/*=>TopicPacker*/<T> {
     topic: TopicRecord,
     limits: Limits,
     open: BTreeMap<u32, (Packer, Vec<T>)>,
-    /// The partition of the next event without a key.
-    turn: u32,
+    /// The round-robin counter that picks the partition for keyless events.
+    turn/*=>round_robin*/: u32,
 }
 
 impl<T> Packing<T> {
@@ -50,52 +50,52 @@ impl<T> Packing<T> {
         Packing { topic, limits, open: BTreeMap::new(), turn }
     }
 
-    /// Adds an event; returns the batch that was full before it. An event that cannot be packed is given back
-    /// with the reason.
-    pub(super) fn push(&mut self, event: &Event, now: Millis, name: T) -> Result<Option<Packed<T>>, (T, Error)> {
+    /// Adds an event. If its partition's batch is full, returns that batch and starts a new one. If the event cannot be
+    /// packed, returns its tag with the error.
+    pub(super) fn push(&mut self, event: &Event, now: Millis, tag: T) -> Result<Option<Packed<T>>, (T, Error)> {
         if let Err(error) = check_event(&self.topic, event) {
-            return Err((name, error));
+            return Err((tag, error));
         }
         let index = self.partition(event);
         let limits = self.limits;
-        let (packer, names) = self.open.entry(index).or_insert_with(|| (Packer::new(limits), Vec::new()));
+        let (packer, tags) = self.open.entry(index).or_insert_with(|| (Packer::new(limits), Vec::new()));
         match packer.push(event, now.0) {
             Ok(()) => {
-                names.push(name);
+                tags.push(tag);
                 Ok(None)
             }
             Err(BatchError::Full) => {
                 let full = self.take(index);
                 // An empty packer is never full.
-                self.push_to(index, event, now, name).map(|()| full)
+                self.push_to(index, event, now, tag).map(|()| full)
             }
-            Err(error) => Err((name, bad_batch(error))),
+            Err(error) => Err((tag, bad_batch(error))),
         }
     }
 
-    /// Partitions with events that are not in a batch yet.
+    /// Returns the partitions that have an unfinished batch.
     pub(super) fn partitions(&self) -> Vec<PartitionId> {
         let topic = TopicId(self.topic.id);
         let open = self.open.iter().filter(|(_, (packer, _))| !packer.is_empty());
         open.map(|(index, _)| PartitionId { topic, index: *index }).collect()
     }
 
-    /// The batch of what is packed for a partition so far.
+    /// Finishes and returns a partition's batch, or `None` if it is empty.
     pub(super) fn take(&mut self, index: u32) -> Option<Packed<T>> {
-        let (packer, names) = self.open.get_mut(&index)?;
+        let (packer, tags) = self.open.get_mut(&index)?;
         let batch = packer.finish(Some((self.topic.id, index)), None).ok()?;
         let partition = PartitionId { topic: TopicId(self.topic.id), index };
-        Some(Packed { partition, batch, names: std::mem::take(names) })
+        Some(Packed { partition, batch, names: std::mem::take(tags) })
     }
 
-    fn push_to(&mut self, index: u32, event: &Event, now: Millis, name: T) -> Result<(), (T, Error)> {
-        let (packer, names) = self.open.get_mut(&index).expect("it was just full");
+    fn push_to(&mut self, index: u32, event: &Event, now: Millis, tag: T) -> Result<(), (T, Error)> {
+        let (packer, tags) = self.open.get_mut(&index).expect("the partition has a packer");
         match packer.push(event, now.0) {
             Ok(()) => {
-                names.push(name);
+                tags.push(tag);
                 Ok(())
             }
-            Err(error) => Err((name, bad_batch(error))),
+            Err(error) => Err((tag, bad_batch(error))),
         }
     }
 
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_go_to_their_partition_and_the_keyless_in_turn() {
+    fn partitions_by_key_or_round_robin() {
         let mut packing = Packing::new(topic(), 4096, Compression::None, 0);
         for name in 0..8 {
             assert!(packing.push(&event("", 10), Millis(5), name).is_ok_and(|full| full.is_none()));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_topic_takes_no_event_without_a_key() {
+    fn compacted_topic_rejects_keyless_event() {
         let retention = Some(Retention { compacted: Some(true), ..Retention::default() });
         let mut packing = Packing::new(TopicRecord { retention, ..topic() }, 4096, Compression::None, 0);
         assert!(packing.push(&event("k", 10), Millis(5), 1).is_ok());
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_batch_comes_out_before_the_next_event_and_a_large_event_back() {
+    fn returns_full_batch_and_rejects_oversized_event() {
         let mut packing = Packing::new(topic(), 1500, Compression::None, 0);
         assert!(packing.push(&event("k", 900), Millis(5), 1).is_ok_and(|full| full.is_none()));
         let full = packing.push(&event("k", 900), Millis(5), 2).ok().flatten().expect("the first batch is full");

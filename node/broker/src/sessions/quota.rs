@@ -15,17 +15,17 @@ use weft_proto::v1::{Error, Event};
 
 use super::SessionManager;
 
-/// Before a quota is asked again that has too many waiting for it.
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// Delay before a quota with too long a queue is tried again.
+const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_millis(250);
 
-/// Whether events say of keys of a compacted topic that they are gone, and nothing else. That makes room, so it goes into a namespace
-/// that is full.
-pub(super) fn makes_room(topic: &TopicRecord, events: &[Event]) -> bool {
+/// Whether `events` are all tombstones for a compacted topic. Tombstones free space, so a full namespace still accepts
+/// them.
+pub(super) fn makes_room/*=>frees_space*/(topic: &TopicRecord, events: &[Event]) -> bool {
     is_compacted(topic) && events.iter().all(is_tombstone)
 }
 
-/// The same of a batch that its producer has packed.
-pub(super) fn batch_makes_room(topic: &TopicRecord, packed: &Bytes) -> bool {
+/// Like `frees_space`, for a packed batch.
+pub(super) fn batch_makes_room/*=>batch_frees_space*/(topic: &TopicRecord, packed: &Bytes) -> bool {
     let is_one = |(_, record): (u32, Bytes)| Event::decode(record).is_ok_and(|event| is_tombstone(&event));
     let is_all = |batch: Batch| batch.records().is_ok_and(|mut records| records.all(is_one));
     is_compacted(topic) && Batch::parse(packed.clone()).is_ok_and(is_all)
@@ -47,7 +47,7 @@ impl SessionManager {
         })
     }
 
-    /// Charges a publish to its namespace's quota and returns how long it must wait. `makes_room` is consulted only if the namespace is
+    /// Charges a publish to its namespace's quota and returns how long it must wait. `frees_space` is consulted only if the namespace is
     /// full, and admits the publish anyway.
     ///
     /// # Errors
@@ -58,9 +58,9 @@ impl SessionManager {
         caller: &Caller,
         namespace: &str,
         bytes: usize,
-        makes_room: impl FnOnce() -> bool,
+        frees_space: impl FnOnce() -> bool,
     ) -> Result<Duration, Error> {
-        self.quota_within(caller, namespace, (bytes, self.inner.config.publish_timeout), makes_room)
+        self.quota_within(caller, namespace, (bytes, self.inner.config.publish_timeout), frees_space)
     }
 
     fn quota_within(
@@ -68,22 +68,22 @@ impl SessionManager {
         caller: &Caller,
         namespace: &str,
         (bytes, wait_max): (usize, Duration),
-        makes_room: impl FnOnce() -> bool,
+        frees_space: impl FnOnce() -> bool,
     ) -> Result<Duration, Error> {
         let view = self.inner.forward.view();
-        // What nodes publish by themselves comes of what was taken before.
+        // Events that nodes publish themselves derive from publishes that were already admitted.
         if view.registry.quota(namespace).is_none() || caller.proof == Proof::Node {
             return Ok(Duration::ZERO);
         }
         if let Err(refusal) = quota::store(&view, namespace)
-            && !makes_room()
+            && !frees_space()
         {
             return Err(refusal);
         }
         quota::publish(&self.inner.limits, &view, namespace, bytes, wait_max, Instant::now().into_std())
     }
 
-    /// Waits at most `wait_max` for a namespace's quota to admit a publish. See `quota` for `makes_room`.
+    /// Waits at most `wait_max` for a namespace's quota to admit a publish. See `quota` for `frees_space`.
     ///
     /// # Errors
     ///
@@ -93,9 +93,9 @@ impl SessionManager {
         caller: &Caller,
         namespace: &str,
         (bytes, wait_max): (usize, Duration),
-        makes_room: bool,
+        frees_space: bool,
     ) -> Result<(), Error> {
-        let pause = self.quota_within(caller, namespace, (bytes, wait_max), || makes_room);
+        let pause = self.quota_within(caller, namespace, (bytes, wait_max), || frees_space);
         let pause = pause.inspect_err(|_| self.inner.metrics.refused_by_quota())?;
         if !pause.is_zero() {
             self.inner.metrics.quota_waits.inc();
@@ -110,7 +110,7 @@ impl SessionManager {
     /// # Errors
     ///
     /// `OVERLOADED` if no capacity is available within `events.publish_timeout`.
-    pub async fn room(
+    pub async fn room/*=>wait_for_capacity*/(
         self,
         caller: Caller,
         namespace: String,
@@ -120,7 +120,7 @@ impl SessionManager {
         self.capacity(caller, namespace, (bytes, bytes), quota).await
     }
 
-    /// Like [`SessionManager::room`], but the bytes charged to the quota can differ from those reserved in the budget.
+    /// Like [`SessionManager::wait_for_capacity`], but the bytes charged to the quota can differ from those reserved in the budget.
     pub(super) async fn capacity(
         self,
         caller: Caller,
@@ -182,13 +182,13 @@ mod tests {
     use crate::sessions::{EventsConfig, ReplyInboxes};
     use weft_auth::AuditLog;
 
-    /// A node with a topic `t`, whose namespace may publish so many bytes in a second.
-    async fn bounded(publish_bytes_per_second: u64) -> (TestNode, SessionManager) {
+    /// Starts a node with a topic `t` and a publish rate quota.
+    async fn bounded/*=>with_rate_quota*/(publish_bytes_per_second: u64) -> (TestNode, SessionManager) {
         bounded_by(Quota { publish_bytes_per_second, ..Quota::default() }).await
     }
 
-    /// The same with any quota.
-    async fn bounded_by(quota: Quota) -> (TestNode, SessionManager) {
+    /// Starts a node with a topic `t` and the given quota.
+    async fn bounded_by/*=>with_quota*/(quota: Quota) -> (TestNode, SessionManager) {
         let node = node(&MemoryDisk::default()).await;
         node.topic(1).await;
         node.propose(Command::SetQuota(SetQuota { quota: Some(quota) })).await;
@@ -206,17 +206,17 @@ mod tests {
         (node, sessions)
     }
 
-    /// How long one more byte has to wait.
+    /// Returns how long a publish of one more byte would have to wait.
     fn debt(sessions: &SessionManager) -> Duration {
         let view = sessions.inner.forward.view();
-        quota::publish(sessions.limits(), &view, "", 1, Duration::MAX, Instant::now().into_std()).expect("however long")
+        quota::publish(sessions.limits(), &view, "", 1, Duration::MAX, Instant::now().into_std()).expect("the wait is unlimited")
     }
 
     #[tokio::test]
-    async fn a_stream_that_gives_up_leaves_no_debt() {
+    async fn cancelled_stream_leaves_no_quota_debt() {
         let (node, sessions) = bounded(1).await;
         let caller = Caller::anonymous();
-        assert_eq!(sessions.quota(&caller, "", 8, || false), Ok(Duration::ZERO), "it lasts for 8 s");
+        assert_eq!(sessions.quota(&caller, "", 8, || false), Ok(Duration::ZERO), "uses the quota for 8 s");
         let frame = |frame: Frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) });
         let open = Frame::Open(PublishOpen { topic: "t".into(), ..PublishOpen::default() });
         let events = Frame::Events(PublishEvents { first_request_id: 0, events: vec![Event::default()] });
@@ -228,7 +228,7 @@ mod tests {
             }
         };
         tokio::select! {
-            ended = sessions.publish_stream(caller, frames, &responses) => panic!("nothing has ended it: {ended:?}"),
+            ended = sessions.publish_stream(caller, frames, &responses) => panic!("the stream ended early: {ended:?}"),
             () = waits => {}
         }
         let left = debt(&sessions);
@@ -237,17 +237,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_would_wait_for_too_long_is_told_for_what_and_until_when() {
+    async fn rejects_long_quota_wait_with_limit_and_retry_time() {
         let (node, sessions) = bounded(1).await;
         let caller = Caller::anonymous();
-        assert_eq!(sessions.quota(&caller, "", 100, || false), Ok(Duration::ZERO), "it lasts for 100 s");
+        assert_eq!(sessions.quota(&caller, "", 100, || false), Ok(Duration::ZERO), "uses the quota for 100 s");
         let check = |refusal: &Error| {
             let quota = (refusal.code(), &*refusal.limit, refusal.limit_max);
             assert_eq!(quota, (ErrorCode::Overloaded, "quota.publish_bytes_per_second", 1));
             assert!((50_000..100_000).contains(&refusal.retry_after_ms), "{refusal:?}");
         };
         let request = PublishRequest { topic: "t".into(), events: vec![Event::default()], ..PublishRequest::default() };
-        check(&sessions.publish(caller.clone(), request, None).await.expect_err("there is no room for long"));
+        check(&sessions.publish(caller.clone(), request, None).await.expect_err("the quota is exhausted"));
 
         let batch = |request_id, first_sequence| {
             let mut packer = Packer::new(Limits::default());
@@ -269,7 +269,7 @@ mod tests {
         let frames = [open, events, batch(7, 0), batch(8, 1), sequenced(&[0, 1]), sequenced(&[2])];
         let frames = frames.map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
         let (responses, mut answers) = mpsc::channel(8);
-        sessions.publish_stream(caller, stream::iter(frames), &responses).await.expect("it goes on to its end");
+        sessions.publish_stream(caller, stream::iter(frames), &responses).await.expect("the stream ends normally");
         drop(responses);
         let mut refused = Vec::new();
         while let Some(response) = answers.recv().await {
@@ -286,31 +286,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reply_of_a_handler_counts() {
+    async fn charges_handler_reply_to_quota() {
         let (node, sessions) = bounded(1).await;
-        assert_eq!(sessions.quota(&Caller::anonymous(), "", 1_000, || false), Ok(Duration::ZERO), "it lasts for long");
+        assert_eq!(sessions.quota(&Caller::anonymous(), "", 1_000, || false), Ok(Duration::ZERO), "uses the quota for 1,000 s");
         let reply = ReplyEvent { reply_to: "topic/default/t".into(), event: Some(Event::default()) };
-        let refusal = sessions.reply(&Caller::handler("other", "asked"), reply).await.expect_err("there is no room");
+        let refusal = sessions.reply(&Caller::handler("other", "asked"), reply).await.expect_err("the quota is exhausted");
         assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.publish_bytes_per_second"));
         node.stop().await;
     }
 
     #[tokio::test]
-    async fn whoever_comes_over_one_connection_too_many_is_refused() {
+    async fn rejects_connection_over_quota() {
         let (node, sessions) = bounded_by(Quota { connections_max: 1, ..Quota::default() }).await;
         let all = Connections::default();
         let connections = [all.open(), all.open()];
         let [first, second] = connections.each_ref().map(|it| Caller { via: it.via(), ..Caller::anonymous() });
         assert_eq!(sessions.check(&first, Permission::Subscribe, On::Topic("", "t")), Ok(()));
         let request = PublishRequest { topic: "t".into(), events: vec![Event::default()], ..PublishRequest::default() };
-        let refusal = sessions.publish(second, request, None).await.expect_err("there is one already");
+        let refusal = sessions.publish(second, request, None).await.expect_err("the only connection is in use");
         assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.connections_max"));
         assert_eq!(sessions.metrics().over_quota.get(), 1);
         node.stop().await;
     }
 
     #[test]
-    fn tombstones_alone_make_room() {
+    fn only_tombstones_free_space() {
         let gone = Event { key: "k".into(), r#type: TOMBSTONE.into(), ..Event::default() };
         let changed = Event { data: "x".into(), ..gone.clone() };
         for (compacted, events, expected) in [
@@ -330,39 +330,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_namespace_publishes_no_more_than_it_may_store_until_a_topic_goes() {
+    async fn storage_quota_blocks_publishes_until_topic_is_deleted() {
         let (node, sessions) = bounded_by(Quota { stored_bytes_max: 10, ..Quota::default() }).await;
         let event = Event { data: vec![7; 100].into(), ..Event::default() };
         let request = PublishRequest { topic: "t".into(), events: vec![event], ..PublishRequest::default() };
         let publish = || sessions.publish(Caller::anonymous(), request.clone(), None);
         publish().await.expect("it stores nothing yet");
-        let told = async |is_full: bool| {
-            let is_told = || node.forward.view().registry.quota("").is_some_and(|it| (it.stored_bytes > 0) == is_full);
-            while !is_told() {
+        let await_report = async |is_full: bool| {
+            let is_reported = || node.forward.view().registry.quota("").is_some_and(|it| (it.stored_bytes > 0) == is_full);
+            while !is_reported() {
                 sessions.tell_stored(&mut Silent::default()).await;
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        told(true).await;
+        await_report(true).await;
         let refusal = publish().await.expect_err("it stores too much");
         assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.stored_bytes_max"));
         node.propose(Command::DeleteTopic(DeleteTopic { name: "t".into(), ..DeleteTopic::default() })).await;
-        told(false).await;
+        await_report(false).await;
         node.topic(1).await;
-        publish().await.expect("there is room again");
+        publish().await.expect("the namespace is below its quota again");
         node.stop().await;
     }
 
     #[tokio::test]
-    async fn the_bytes_of_files_count() {
+    async fn charges_file_bytes_to_quota() {
         let (node, sessions) = bounded(2_000).await;
         let files = FileStore::new(SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() });
         let topic = QualifiedName { namespace: String::new(), name: "t".into() };
         let begun =
             files.begin(&Caller::anonymous(), &topic, (FileMetadata::default(), None), &HandledWait::default()).await;
-        let mut upload = begun.expect("a little is free");
+        let mut upload = begun.expect("the first event fits the quota");
         let chunk = Ok::<_, Error>(Bytes::from(vec![7; CHUNK_BYTES]));
-        upload.receive(stream::iter([chunk])).await.expect("it is the first one");
+        upload.receive(stream::iter([chunk])).await.expect("the first chunk is admitted");
         let left = debt(&sessions);
         assert!(left > Duration::from_secs(100), "{left:?}");
         drop(upload);

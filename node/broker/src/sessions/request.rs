@@ -22,33 +22,33 @@ use weft_proto::v1::{
 
 use super::{SessionManager, publish};
 
-/// What the header `REPLY_TO` begins with where replies go to a topic: `topic/NAMESPACE/NAME`.
+/// The prefix of a `REPLY_TO` header that directs replies to a topic: `topic/NAMESPACE/NAME`.
 const TO_TOPIC: &str = "topic/";
-/// What a reply takes beside its bytes.
+/// The memory overhead charged per buffered reply.
 const REPLY_BYTES: usize = 256;
-/// Replies of this age need no look at who is there.
-const LOOK_AFTER: Duration = Duration::from_millis(5);
-/// Whoever was cut off by a failover has so long to come back, before it is said that nobody is there.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before checking for responders, so that requests with a fast reply skip the check.
+const LOOK_AFTER/*=>RESPONDER_CHECK_DELAY*/: Duration = Duration::from_millis(5);
+/// How long after a failover observers have to reconnect before a request fails with `NO_RESPONDER`.
+const RETURN_TIMEOUT/*=>RECONNECT_GRACE*/: Duration = Duration::from_secs(1);
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The inboxes of requesters on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct ReplyInboxes {
     open: Arc<Mutex<BTreeMap<u64, Sender>>>,
-    /// Bytes of replies that wait for others, over all inboxes.
+    /// The budget for buffered replies, shared by all inboxes.
     budget: MemoryBudget,
     bytes: Gauge,
 }
 
-/// The way into an inbox, and what it may hold.
+/// The sending end of an inbox, with the inbox's own memory budget.
 #[derive(Clone)]
 struct Sender {
     replies: mpsc::UnboundedSender<Reply>,
     budget: MemoryBudget,
 }
 
-/// A reply with its bytes, of the inbox and of the node.
+/// A reply, with its memory grants from the inbox's budget and the node's.
 struct Reply {
     event: Event,
     _grants: [MemoryGrant; 2],
@@ -62,7 +62,7 @@ impl Default for ReplyInboxes {
 }
 
 impl ReplyInboxes {
-    /// Bytes of replies that wait for others or for their asker.
+    /// Returns the gauge of buffered reply bytes.
     pub(super) fn bytes(&self) -> Gauge {
         self.bytes.clone()
     }
@@ -93,7 +93,7 @@ impl ReplyInboxes {
     }
 }
 
-/// An inbox; dropped, it takes no more replies.
+/// The receiving end of an inbox. Once it is dropped, replies are rejected.
 struct Inbox {
     inboxes: ReplyInboxes,
     id: u64,
@@ -107,29 +107,29 @@ impl Drop for Inbox {
 }
 
 pub(super) async fn request(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     request: RequestEvent,
 ) -> Result<RequestReplies, Error> {
     let (timeout, replies_max) = checks::request(&request)?;
     let deadline = Instant::now() + timeout;
-    let me = events.inner.forward.view().me;
-    let mut inbox = events.inner.inboxes.open(events.inner.host.random_id());
+    let me = sessions.inner.forward.view().me;
+    let mut inbox = sessions.inner.inboxes.open(sessions.inner.host.random_id());
     let ack = if request.ack() == Ack::Unspecified { Ack::Accepted.into() } else { request.ack };
     let RequestEvent { topic: name, namespace, event, .. } = request;
     let mut event = event.unwrap_or_default();
     event.headers.insert(REPLY_TO.to_owned(), format!("{:016x}.{:016x}", me.0, inbox.id));
-    let topic = events.topic(&namespace, &name).await?;
+    let topic = sessions.topic(&namespace, &name).await?;
     let publishing =
         PublishRequest { topic: name.clone(), namespace, ack, events: vec![event], ..PublishRequest::default() };
-    let published = publish::publish(events, caller.clone(), publishing, Some(timeout)).await?;
+    let published = publish::publish(sessions, caller.clone(), publishing, Some(timeout)).await?;
     let partition = match published.results.into_iter().next().and_then(|result| result.result) {
         Some(publish_result::Result::Receipt(receipt)) => receipt.partition,
         Some(publish_result::Result::Error(error)) => return Err(error),
         None => return Err(weft_api::error(ErrorCode::Internal, "the publish returned no result")),
     };
     let partition = PartitionId { topic: TopicId(topic.id), index: partition };
-    let mut nobody = Box::pin(nobody_there(events, &caller, partition));
+    let mut unanswerable = Box::pin(nobody_there(sessions, &caller, partition));
     let mut replies = Vec::new();
     let answer =
         |replies: Vec<Reply>| RequestReplies { replies: replies.into_iter().map(|reply| reply.event).collect() };
@@ -142,7 +142,7 @@ pub(super) async fn request(
                     return Ok(answer(replies));
                 }
             }
-            () = &mut nobody, if replies.is_empty() => {
+            () = &mut unanswerable, if replies.is_empty() => {
                 let message = format!("topic {name} has no group and no observer; the request is stored but has no responder");
                 return Err(weft_api::error(ErrorCode::NoResponder, message));
             }
@@ -157,13 +157,14 @@ pub(super) async fn request(
     }
 }
 
-/// Resolves if a partition has no observer, and its topic no group: a group keeps the request for whoever consumes later.
-async fn nobody_there(events: &SessionManager, caller: &Caller, partition: PartitionId) {
+/// Resolves if the partition has no observer and its topic has no group, and never otherwise. A group counts even
+/// without consumers, because it keeps the request for later.
+async fn nobody_there/*=>no_responders*/(sessions: &SessionManager, caller: &Caller, partition: PartitionId) {
     tokio::time::sleep(LOOK_AFTER).await;
-    let forward = &events.inner.forward;
+    let forward = &sessions.inner.forward;
     while forward.view().registry.groups_of(partition.topic).next().is_none() {
         let stats = forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
-        // Of an owner that does not answer nothing is known.
+        // If the leader does not respond, assume that there may be a responder.
         let Some(stat) = stats.first().filter(|stat| stat.observers.is_empty() && stat.groups.is_empty()) else {
             break;
         };
@@ -176,13 +177,13 @@ async fn nobody_there(events: &SessionManager, caller: &Caller, partition: Parti
     std::future::pending().await
 }
 
-pub(super) async fn reply(events: &SessionManager, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
+pub(super) async fn reply(sessions: &SessionManager, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
     let invalid = || {
         let message = format!("reply_to is {:?}; pass the event's {REPLY_TO} header unchanged", reply.reply_to);
         weft_api::error(ErrorCode::InvalidArgument, message)
     };
     if let Some((namespace, topic)) = reply.reply_to.strip_prefix(TO_TOPIC).and_then(|to| to.split_once('/')) {
-        return reply_to_topic(events, caller, namespace, topic, reply.event.unwrap_or_default()).await;
+        return reply_to_topic(sessions, caller, namespace, topic, reply.event.unwrap_or_default()).await;
     }
     let (node, inbox) = reply.reply_to.split_once('.').ok_or_else(invalid)?;
     let number = |text: &str| u64::from_str_radix(text, 16).map_err(|_| invalid());
@@ -190,15 +191,15 @@ pub(super) async fn reply(events: &SessionManager, caller: &Caller, reply: Reply
     let inbox = number(inbox)?;
     let event = reply.event.unwrap_or_default();
     checks::event(&event, weft_cluster::registry::limits::EVENT_BYTES_MAX)?;
-    if node == events.inner.forward.view().me {
-        return events.inner.inboxes.deliver(inbox, event);
+    if node == sessions.inner.forward.view().me {
+        return sessions.inner.inboxes.deliver(inbox, event);
     }
-    events.inner.forward.reply(caller, node, inbox, event.encode_to_vec().into()).await
+    sessions.inner.forward.reply(caller, node, inbox, event.encode_to_vec().into()).await
 }
 
-/// A reply to a topic is an event like any other.
+/// Publishes a reply to a topic as an ordinary event.
 async fn reply_to_topic(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: &Caller,
     namespace: &str,
     topic: &str,
@@ -213,7 +214,7 @@ async fn reply_to_topic(
         events: vec![reply],
         ..PublishRequest::default()
     };
-    let published = publish::publish(events, caller.clone(), publishing, None).await?;
+    let published = publish::publish(sessions, caller.clone(), publishing, None).await?;
     match published.results.into_iter().next().and_then(|result| result.result) {
         Some(publish_result::Result::Error(error)) => Err(error),
         _ => Ok(()),

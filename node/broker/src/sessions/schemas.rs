@@ -67,7 +67,7 @@ impl SessionManager {
     }
 
     /// Returns the schema with which readers interpret a topic's events, if it has one.
-    pub fn described(&self, topic: &QualifiedName) -> Option<Arc<TopicSchema>> {
+    pub fn described/*=>schema_by_name*/(&self, topic: &QualifiedName) -> Option<Arc<TopicSchema>> {
         let topic = TopicId(self.inner.forward.view().registry.topic(&topic.namespace, &topic.name)?.id);
         self.schema_of(topic)
     }
@@ -80,7 +80,7 @@ impl TopicSchema {
     }
 
     /// Sets the schema's content type on an event that has none.
-    pub fn name_content(&self, event: &mut Event) {
+    pub fn name_content/*=>fill_content_type*/(&self, event: &mut Event) {
         if !event.datacontenttype.is_empty() {
             return;
         }

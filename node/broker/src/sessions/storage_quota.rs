@@ -12,16 +12,16 @@ use weft_proto::internal::v1::{BytesStored, NamespaceBytes};
 
 use super::SessionManager;
 
-/// How often owners are asked.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How long they may take.
+/// Interval between queries for partition sizes.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_secs(5);
+/// Timeout for one query.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
-/// Partitions that are asked for at once.
+/// Maximum number of partitions in one query.
 const PARTITIONS_MAX: usize = 1_024;
 
 impl SessionManager {
     /// Reports namespace storage use to the registry until shutdown.
-    pub async fn keep_stored(self) {
+    pub async fn keep_stored/*=>run_storage_reports*/(self) {
         let mut silent = Silent::default();
         loop {
             sleep(LOOK_EVERY).await;
@@ -29,48 +29,49 @@ impl SessionManager {
         }
     }
 
-    /// Looks once, if this node leads the registry.
-    pub(super) async fn tell_stored(&self, silent: &mut Silent) {
+    /// If this node leads the registry, measures the namespaces that have a storage quota and reports significant
+    /// changes.
+    pub(super) async fn tell_stored/*=>report_storage*/(&self, silent: &mut Silent) {
         let view = self.inner.forward.view();
         let leads = view.registry_leader == Some(view.me);
         let bounded = view.registry.quotas().filter(|quota| leads && quota.stored_bytes_max > 0);
         let bounded: Vec<String> = bounded.map(|quota| quota.namespace.clone()).collect();
         silent.keep(&bounded);
         let mut all = Vec::new();
-        let mut news = Vec::new();
+        let mut changed = Vec::new();
         for namespace in bounded {
             let (bytes, is_all) = self.stored_by(&view.registry, &namespace).await;
             let counts = silent.counts(&namespace, is_all);
             let stored = NamespaceBytes { namespace, bytes };
             let record = view.registry.quota(&stored.namespace);
             if record.is_some_and(|record| quota::is_news(record, bytes, counts)) {
-                news.push(stored.clone());
+                changed.push(stored.clone());
             }
             all.push(stored);
         }
         self.inner.metrics.stored(all);
-        if news.is_empty() {
+        if changed.is_empty() {
             return;
         }
-        let command = Command::BytesStored(BytesStored { stored: news });
-        if let Err(refused) = self.propose(&self.inner.registry.own(), command).await {
-            tracing::debug!(reason = refused.message, "the registry is told later what namespaces store");
+        let command = Command::BytesStored(BytesStored { stored: changed });
+        if let Err(error) = self.propose(&self.inner.registry.own(), command).await {
+            tracing::debug!(reason = error.message, "cannot report namespace storage use to the registry; will retry");
         }
     }
 
-    /// Bytes that the topics of a namespace hold, and whether all owners have said theirs.
+    /// Returns the bytes that a namespace's topics store, and whether all partitions were reported.
     async fn stored_by(&self, registry: &State, namespace: &str) -> (u64, bool) {
         let all = |(topic, partitions): (TopicId, u32)| (0..partitions).map(move |index| PartitionId { topic, index });
         let topics = registry.topics(namespace).map(|topic| (TopicId(topic.id), topic.partitions));
         let partitions: Vec<PartitionId> = topics.flat_map(all).collect();
         let caller = self.inner.registry.own();
         let mut bytes = 0;
-        let mut told = 0;
-        for some in partitions.chunks(PARTITIONS_MAX) {
-            let sizes = self.inner.forward.sizes(&caller, some, SIZES_TIMEOUT).await;
+        let mut reported = 0;
+        for chunk in partitions.chunks(PARTITIONS_MAX) {
+            let sizes = self.inner.forward.sizes(&caller, chunk, SIZES_TIMEOUT).await;
             bytes += sizes.iter().map(|size| size.bytes).sum::<u64>();
-            told += sizes.len();
+            reported += sizes.len();
         }
-        (bytes, told == partitions.len())
+        (bytes, reported == partitions.len())
     }
 }

@@ -33,27 +33,27 @@ use super::subscription_watch::SubscriptionWatch;
 use super::{SessionManager, first_frame};
 use crate::forward::DeliverySpec;
 
-/// Frames that move in one direction before the other work of a stream has its turn.
+/// Maximum number of frames moved in one direction before the stream's other work runs.
 const FRAMES_PER_TURN: usize = 64;
-/// Credit of a subscriber that names none.
+/// Default credit: in events for a group, and in bytes for an observer.
 const GROUP_CREDIT_DEFAULT: u64 = 256;
 const OBSERVER_CREDIT_DEFAULT: u64 = 1 << 20;
-/// The most credit that counts: events of a group, bytes of an observer.
+/// Maximum initial credit: in events for a group, and in bytes for an observer.
 const GROUP_CREDIT_MAX: u64 = 10_000;
 const OBSERVER_CREDIT_MAX: u64 = 64 << 20;
-/// Bytes of events on their way to a consumer of a group, however much credit it has.
+/// The byte allowance that a consumer's shards share, regardless of its credit.
 const GROUP_BYTES: u64 = 4 << 20;
-/// What each shard may send a consumer ahead, at least and at most: what it does not read waits here and on the links, whose
-/// window all share.
+/// Bounds for each shard's share of `GROUP_BYTES`. Unread deliveries are buffered on this node and on the links, whose
+/// flow control window all streams share.
 const SHARE_BYTES_MIN: u64 = 256 << 10;
 const SHARE_BYTES_MAX: u64 = 1 << 20;
-/// How long a new group that begins now is waited for on all its shards.
+/// How long opening waits for all shards to have a new group that starts at "now".
 const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the acks that a consumer sent before it left are waited for.
+/// How long a leaving consumer waits for its pending acks to be confirmed.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the acks and nacks that a consumer sent before it crashed are waited for.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
-/// The feature level at which all nodes know of filters, and of observers with names.
+/// The feature level that introduced filters and named observers.
 const FILTER_LEVEL: u32 = 2;
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 const STATS_PAUSE: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ type Responses<E> = Sender<Result<SubscribeResponse, E>>;
 ///
 /// A consumer leaves cleanly by ending `requests`. An error in `requests`, or a closed `responses`, is a crash.
 pub(super) async fn serve<E: ProtocolError>(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
     responses: &Responses<E>,
@@ -76,11 +76,11 @@ pub(super) async fn serve<E: ProtocolError>(
     };
     let heartbeat = HeartbeatTimer::new(open.heartbeat_ms).map_err(E::of)?;
     let watch_settings = open.watch_settings;
-    let (mut subscription, opened) = open_boxed(events, caller.clone(), open).await.map_err(E::of)?;
+    let (mut subscription, opened) = open_boxed(sessions, caller.clone(), open).await.map_err(E::of)?;
     subscription.announces_settings = watch_settings;
-    let outcome = relay(events, caller, &mut subscription, opened, heartbeat, requests, responses).await;
+    let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, requests, responses).await;
     // Earlier releases would take this for a clean leave. They see a crash when the streams are dropped.
-    if events.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
+    if sessions.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
         let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon()).await;
     }
     outcome
@@ -88,7 +88,7 @@ pub(super) async fn serve<E: ProtocolError>(
 
 /// Relays frames between the client and the shards.
 async fn relay<E: ProtocolError>(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     subscription: &mut Subscription,
     opened: SubscribeOpened,
@@ -96,21 +96,21 @@ async fn relay<E: ProtocolError>(
     mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
     responses: &Responses<E>,
 ) -> Result<(), E> {
-    let mut watch = SubscriptionWatch::new(events.inner.registry.view(), caller, &opened);
+    let mut watch = SubscriptionWatch::new(sessions.inner.registry.view(), caller, &opened);
     let mut opened = Some(opened);
     let opened_by = Instant::now() + GROUP_TIMEOUT;
     let mut reading = true;
     let mut leaving: Option<Leaving> = None;
     // These are created once, because starting to wait takes a lock, which all streams share for `stop`.
     let mut gone = pin!(responses.closed());
-    let mut stopped = pin!(events.inner.stop.cancelled());
+    let mut stopped = pin!(sessions.inner.stop.cancelled());
     loop {
         // Outside the `select!`, whose last branches get no turn on a busy stream.
         if let Some(settings) = watch.check().map_err(E::of)? {
             subscription.settings_changed(settings);
         }
-        if !events.inner.is_open {
-            watch.authorize(&events.inner.forward.view()).map_err(E::of)?;
+        if !sessions.inner.is_open {
+            watch.authorize(&sessions.inner.forward.view()).map_err(E::of)?;
         }
         if let Some(error) = subscription.missed.take() {
             // Events from before the gap may have arrived together with it.
@@ -145,7 +145,7 @@ async fn relay<E: ProtocolError>(
             request = requests.next(), if reading && has_capacity && subscription.reads() => match request.transpose()? {
                 Some(request) => {
                     if matches!(&request.frame, Some(subscribe_request::Frame::Nack(nack)) if nack.park) {
-                        events.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::of)?;
+                        sessions.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::of)?;
                     }
                     subscription.requested(request).map_err(E::of)?;
                 }
@@ -158,7 +158,7 @@ async fn relay<E: ProtocolError>(
             },
             frame = subscription.deliveries.next(), if subscription.takes() => match frame {
                 Some((shard, frame)) => {
-                    configure_isolation(events, subscription);
+                    configure_isolation(sessions, subscription);
                     subscription.delivered(shard, frame);
                     take_ready(subscription);
                 }
@@ -173,9 +173,9 @@ async fn relay<E: ProtocolError>(
             () = &mut gone => return Ok(()),
             () = &mut stopped, if leaving.is_none() => {
                 if !subscription.leave() {
-                    return Err(E::of(events.leaving()));
+                    return Err(E::of(sessions.leaving()));
                 }
-                (reading, leaving) = (false, Some(Leaving::new(Err(events.leaving()))));
+                (reading, leaving) = (false, Some(Leaving::new(Err(sessions.leaving()))));
             }
             () = tokio::time::sleep_until(leave_by), if leaving.is_some() => {
                 return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::of));
@@ -188,9 +188,9 @@ async fn relay<E: ProtocolError>(
 }
 
 /// Applies the group's current settings, which can change while a consumer is connected.
-fn configure_isolation(events: &SessionManager, subscription: &mut Subscription) {
+fn configure_isolation(sessions: &SessionManager, subscription: &mut Subscription) {
     let Some(group) = subscription.group else { return };
-    let view = events.inner.forward.view();
+    let view = sessions.inner.forward.view();
     if let Some(settings) = view.registry.group_by_id(group).and_then(|group| group.settings.as_ref()) {
         subscription.isolation.configure(settings.max_deliveries(), Config::of(settings).ack_deadline);
     }
@@ -223,16 +223,16 @@ fn take_ready(subscription: &mut Subscription) {
     }
 }
 
-/// Resolves when the frontend has taken all responses. False: nobody reads any more.
-async fn taken<E>(responses: &Responses<E>) -> bool {
+/// Resolves when the frontend has consumed all responses. Returns false if it has closed the channel.
+async fn taken/*=>drained*/<E>(responses: &Responses<E>) -> bool {
     responses.reserve_many(responses.max_capacity()).await.is_ok()
 }
 
-/// A consumer on its way out of its group.
+/// The state of a consumer that is leaving its group.
 struct Leaving {
-    /// By when it is over, whatever is not answered then.
+    /// When the stream ends even if acks are still unconfirmed.
     by: Instant,
-    /// What the client's stream ends with.
+    /// The result with which the client's stream ends.
     outcome: Result<(), Error>,
 }
 
@@ -244,15 +244,15 @@ impl Leaving {
 
 /// Keeps [`open_subscription`] out of the generic [`serve`], which each frontend compiles again.
 fn open_boxed(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
 ) -> BoxFuture<'_, Result<(Subscription, SubscribeOpened), Error>> {
-    Box::pin(open_subscription(events, caller, open))
+    Box::pin(open_subscription(sessions, caller, open))
 }
 
 async fn open_subscription(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
 ) -> Result<(Subscription, SubscribeOpened), Error> {
@@ -262,32 +262,32 @@ async fn open_subscription(
         checks::name("observer", &open.name)?;
     }
     if !(open.filter.is_empty() && open.name.is_empty()) {
-        // An older owner would send what is not asked for.
-        events.inner.forward.view().registry.knows(FILTER_LEVEL)?;
+        // An older leader would ignore the filter and the name.
+        sessions.inner.forward.view().registry.knows(FILTER_LEVEL)?;
     }
-    let topic = find_topic(events, &caller, &open).await?;
-    let consumer = events.inner.host.random_id();
-    let metrics = events.inner.metrics.clone();
+    let topic = find_topic(sessions, &caller, &open).await?;
+    let consumer = sessions.inner.host.random_id();
+    let metrics = sessions.inner.metrics.clone();
     if open.group.is_empty() {
-        return observe(events, caller, open, topic, consumer, metrics).await;
+        return observe(sessions, caller, open, topic, consumer, metrics).await;
     }
-    let group = join(events, &caller, &open, &topic).await?;
+    let group = join(sessions, &caller, &open, &topic).await?;
     let credit = match (open.prefetch, open.credit) {
         (0, 0) => GROUP_CREDIT_DEFAULT,
         (0, credit) => credit.min(GROUP_CREDIT_MAX),
         (prefetch, _) => prefetch.into(),
     };
     let partitions: BTreeMap<u32, u64> = (0..topic.partitions).map(|index| (index, 0)).collect();
-    let spec = spec(events, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
+    let spec = spec(sessions, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
         Split::share(shards, credit)
     });
-    let deliveries = events.inner.forward.deliver(&spec);
+    let deliveries = sessions.inner.forward.deliver(&spec);
     let ack_deadline_ms = ack_deadline_ms(&group);
     let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
     let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
     subscription.window = (open.prefetch > 0).then(|| PrefetchWindow::new(open.prefetch, open.prefetch_bytes));
-    if group.start == StartAt::Now as u32 && is_new(&group, &events.inner.forward.view().registry) {
-        // "Now" is when every shard has the group: until then an event could slip by.
+    if group.start == StartAt::Now as u32 && is_new(&group, &sessions.inner.forward.view().registry) {
+        // A group that starts at "now" starts once every shard has it. An event published before then could be missed.
         subscription.await_epochs();
     }
     let opened = SubscribeOpened {
@@ -320,12 +320,12 @@ fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
 }
 
 /// Looks up the topic, authorizes the caller, and checks `topic_id`.
-async fn find_topic(events: &SessionManager, caller: &Caller, open: &SubscribeOpen) -> Result<TopicRecord, Error> {
-    let mut topic = events.topic(&open.namespace, &open.topic).await?;
-    events.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &SubscribeOpen) -> Result<TopicRecord, Error> {
+    let mut topic = sessions.topic(&open.namespace, &open.topic).await?;
+    sessions.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
     if open.topic_id > topic.id {
         // IDs only grow, so another node may have seen the topic recreated before this one.
-        let registry = events.inner.registry.read(events.inner.config.open_timeout).await?;
+        let registry = sessions.inner.registry.read(sessions.inner.config.open_timeout).await?;
         topic = registry.topic(&open.namespace, &open.topic).cloned().unwrap_or(topic);
     }
     if open.topic_id != 0 && open.topic_id != topic.id {
@@ -343,16 +343,16 @@ fn ack_deadline_ms(group: &GroupRecord) -> u32 {
     u32::try_from(config.ack_deadline.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// Whether shards may not have a group yet. The join that has created it may have had no answer: then another one is the first
-/// that gets any.
+/// Whether the group is so new that some shards may not have it yet. This applies to any join, because the one that
+/// created the group may have lost its response.
 fn is_new(group: &GroupRecord, registry: &State) -> bool {
     let age_ms = registry.log_time().0.saturating_sub(group.created_ms);
     Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)) < GROUP_TIMEOUT
 }
 
-/// The group, which is created if it is not there.
+/// Returns the group, and creates it if it does not exist.
 async fn join(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: &Caller,
     open: &SubscribeOpen,
     topic: &TopicRecord,
@@ -364,21 +364,21 @@ async fn join(
         let message = "partition, offsets, until_end and name apply only to observers; a group consumes all partitions";
         return Err(weft_api::error(ErrorCode::InvalidArgument, message));
     }
-    if let Some(group) = events.inner.forward.view().registry.group(TopicId(topic.id), &open.group) {
+    if let Some(group) = sessions.inner.forward.view().registry.group(TopicId(topic.id), &open.group) {
         return Ok(group.clone());
     }
     let name = open.group.clone();
     let filter = (!open.filter.is_empty()).then(|| open.filter.clone());
     let settings = Some(GroupSettings { ack_deadline_ms, filter, ..GroupSettings::default() });
     let command = CreateGroup { topic: topic.id, name, start, settings, ack_deadline_ms: 0 };
-    match events.propose(caller, registry_command::Command::CreateGroup(command)).await? {
+    match sessions.propose(caller, registry_command::Command::CreateGroup(command)).await? {
         registry_outcome::Outcome::Group(group) => Ok(group),
         _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a group")),
     }
 }
 
 async fn observe(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
     topic: TopicRecord,
@@ -389,7 +389,7 @@ async fn observe(
     let start = StartAt::try_from(open.start)
         .map_err(|_| weft_api::error(ErrorCode::InvalidArgument, format!("start is {}; use 0 to 5", open.start)))?;
     let since = (start == StartAt::Time).then_some(Millis(open.time_ms));
-    let stats = stats(events, &caller, &partitions, since).await?;
+    let stats = stats(sessions, &caller, &partitions, since).await?;
     let begin = |stat: &PartitionStat| match start {
         StartAt::Unspecified | StartAt::Now => stat.end_offset,
         StartAt::Earliest => stat.start_offset,
@@ -415,21 +415,22 @@ async fn observe(
     }
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
-    // What is held may begin later by the time that an owner reads this: 0 is wherever that is.
+    // Retention may advance the start offset before the leader opens the stream, so send 0, which means the earliest
+    // offset.
     let from = match start {
         StartAt::Earliest => offsets.into_keys().map(|partition| (partition, 0)).collect(),
         _ => offsets,
     };
-    let spec = spec(events, caller, &topic, from, None, consumer, |shards| feed::first_bytes(events, shards));
-    // One that is to end reads on its own: the others go on.
+    let spec = spec(sessions, caller, &topic, from, None, consumer, |shards| feed::first_bytes(sessions, shards));
+    // An observer that reads until the end cannot use a shared feed, which continues past the end.
     let live_from = (!open.until_end).then(|| stats.iter().map(|stat| (stat.partition, stat.end_offset)).collect());
     let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, ..spec };
-    let deliveries = events.inner.forward.deliver(&spec);
+    let deliveries = sessions.inner.forward.deliver(&spec);
     let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
     subscription.compressions = open.compressions;
-    subscription.plain = open.plain.then(|| PlainEvents::new(events.inner.metrics.unreadable.clone()));
-    subscription.named = (!open.name.is_empty()).then(|| events.inner.names.enter(spec.topic, open.name));
-    subscription.feed = Some(Feed::new(events, spec));
+    subscription.plain = open.plain.then(|| PlainEvents::new(sessions.inner.metrics.unreadable.clone()));
+    subscription.named = (!open.name.is_empty()).then(|| sessions.inner.names.enter(spec.topic, open.name));
+    subscription.feed = Some(Feed::new(sessions, spec));
     if open.until_end {
         let ends = stats.iter().map(|stat| (stat.partition, stat.end_offset));
         subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
@@ -460,14 +461,14 @@ fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId
     }
 }
 
-/// The offsets of all these partitions, from their owners, waiting for those that are not known yet.
+/// Queries the leaders for the offsets of all `partitions`, and retries missing ones until `events.open_timeout`.
 async fn stats(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: &Caller,
     partitions: &[PartitionId],
     since: Option<Millis>,
 ) -> Result<Vec<PartitionStat>, Error> {
-    let until = Instant::now() + events.inner.config.open_timeout;
+    let until = Instant::now() + sessions.inner.config.open_timeout;
     let mut found = BTreeMap::new();
     loop {
         let missing: Vec<_> = partitions.iter().filter(|id| !found.contains_key(&id.index)).copied().collect();
@@ -478,7 +479,7 @@ async fn stats(
             let message = format!("the leader of partition {} did not respond", missing[0].index);
             return Err(weft_api::error(ErrorCode::NoOwner, message));
         }
-        let stats = events.inner.forward.stats(caller, &missing, since, STATS_TIMEOUT).await;
+        let stats = sessions.inner.forward.stats(caller, &missing, since, STATS_TIMEOUT).await;
         if stats.len() < missing.len() {
             tokio::time::sleep(STATS_PAUSE).await;
         }
@@ -487,7 +488,7 @@ async fn stats(
 }
 
 fn spec(
-    events: &SessionManager,
+    sessions: &SessionManager,
     caller: Caller,
     topic: &TopicRecord,
     partitions: BTreeMap<u32, u64>,
@@ -495,12 +496,12 @@ fn spec(
     consumer: u64,
     credit: impl FnOnce(usize) -> u64,
 ) -> DeliverySpec {
-    let view = events.inner.forward.view();
+    let view = sessions.inner.forward.view();
     let topic = TopicId(topic.id);
     let shards: std::collections::BTreeSet<_> =
         partitions.keys().filter_map(|index| view.shard_of(PartitionId { topic, index: *index })).collect();
     let credit = credit(shards.len());
-    let room = share_bytes(shards.len(), GROUP_BYTES);
+    let allowance_bytes = share_bytes(shards.len(), GROUP_BYTES);
     DeliverySpec {
         caller,
         topic,
@@ -508,7 +509,7 @@ fn spec(
         group,
         consumer,
         credit,
-        room,
+        room: allowance_bytes,
         filter: String::new(),
         live_from: None,
         shared: false,
@@ -516,7 +517,7 @@ fn spec(
     }
 }
 
-/// What each of `shards` may send ahead of so many bytes.
+/// Returns each shard's share of a byte allowance.
 fn share_bytes(shards: usize, bytes: u64) -> u64 {
     Split::share(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
 }
@@ -533,9 +534,9 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn each_join_of_a_new_group_that_begins_now_waits_for_all_its_shards() {
+    async fn every_join_of_new_group_starting_now_waits_for_all_shards() {
         let node = node(&MemoryDisk::default()).await;
-        // More partitions than responses may wait for a client.
+        // More partitions than the outbox holds responses.
         node.topic(100).await;
         let sessions = sessions(&node);
         let topic = "t".to_owned();
@@ -545,15 +546,15 @@ mod tests {
         let caller = Caller::anonymous;
         let join = async || open_subscription(&sessions, caller(), open.clone()).await.expect("it may join").0;
         let mut first = join().await;
-        assert!(!first.settled(), "no shard has said that it has the group");
+        assert!(!first.settled(), "no shard has reported its epoch yet");
         while !first.settled() {
-            assert!(first.takes(), "all of them are heard");
-            let frame = timeout(TIMEOUT, first.deliveries.next()).await.expect("they come to have it");
+            assert!(first.takes(), "shard frames are accepted until all epochs are known");
+            let frame = timeout(TIMEOUT, first.deliveries.next()).await.expect("every shard gets the group");
             let (shard, frame) = frame.expect("the node runs");
             first.delivered(shard, frame);
         }
         let second = join().await;
-        assert!(!second.settled(), "it may be the first that gets an answer");
+        assert!(!second.settled(), "a later join waits too");
         drop((first, second));
         node.stop().await;
     }

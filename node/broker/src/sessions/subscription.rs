@@ -26,25 +26,26 @@ use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
 use crate::forward::{DeliverySpec, DeliveryStreams, room_of};
 
-/// Responses that wait for the client before no more is taken from the shards.
+/// With this many responses queued for the client, no more frames are read from the shards.
 const OUTBOX_MAX: usize = 64;
-/// Bytes of events in one response; one event may exceed it.
+/// Maximum bytes of events in one response, which a single event may exceed.
 const FRAME_BYTES_MAX: usize = 256 << 10;
-/// Bytes of acks without an answer, and of answers that wait for the client, before no more is read of what it sends.
-const ANSWERS_BYTES_MAX: usize = 1 << 20;
-/// What an ack, or its answer, takes beside its ranges and its refusals.
-const ANSWER_BYTES: usize = 256;
+/// With this many bytes of unconfirmed acks and unread ack responses, no more frames are read from the client.
+const ANSWERS_BYTES_MAX/*=>ACK_BYTES_MAX*/: usize = 1 << 20;
+/// The memory overhead charged per ack or ack response, in addition to its ranges and rejections.
+const ANSWER_BYTES/*=>ACK_OVERHEAD_BYTES*/: usize = 256;
 
 /// The state of one subscription.
 pub(super) struct Subscription {
     pub(super) deliveries: DeliveryStreams,
-    /// Of a consumer; `None`: an observer.
+    /// The consumer's group, or `None` for an observer.
     pub(super) group: Option<GroupId>,
-    /// What goes to the client next.
+    /// The responses queued for the client.
     pub(super) outbox: VecDeque<SubscribeResponse>,
-    /// Bytes of the answers in it, and of the acks that have none yet.
-    answers_bytes: usize,
-    /// The client's free credit: events of a group, bytes of an observer (below 0 by the last batch).
+    /// The memory charged for unconfirmed acks and for the ack responses in `outbox`.
+    answers_bytes/*=>ack_bytes*/: usize,
+    /// The client's remaining credit: in events for a group, and in bytes for an observer. The last batch can take it
+    /// below 0.
     credit: i64,
     /// Replaces `credit` for a consumer that opened with `prefetch`.
     pub(super) window: Option<PrefetchWindow>,
@@ -53,62 +54,63 @@ pub(super) struct Subscription {
     /// Whether the client opened with `watch_settings`.
     pub(super) announces_settings: bool,
     split: Split,
-    /// Of a group: the bytes that each shard may send, and how many of them have left for the client since it was told so.
-    room: u64,
+    /// For a group, each shard's byte allowance.
+    room/*=>allowance_bytes*/: u64,
+    /// For each shard, the bytes that have left this node's buffers and have not been granted back yet.
     freed: Vec<u64>,
-    /// Events beyond the client's credit, with when they came.
+    /// Deliveries that the client cannot take yet, each with its arrival time.
     held: VecDeque<(Instant, Delivery)>,
-    /// Of a group: from when an event is delivered until it must be acked.
+    /// For a group, the time allowed between a delivery and its ack.
     ack_deadline: Duration,
     pub(super) isolation: Isolation,
     /// When the isolation of a suspect stops blocking the held events, at the latest.
     blocked_until: Option<Instant>,
-    /// Events that each shard was given back: it may send as many again once the client takes more.
+    /// For each shard, the number of released deliveries. Their credit is granted back once the client accepts more.
     released: Vec<u64>,
     epochs: BTreeMap<u32, u64>,
-    /// Partitions that have not said their epoch yet, while that is waited for.
-    unsettled: BTreeSet<u32>,
-    /// With until_end: where each partition that is not there yet ends.
+    /// After `await_epochs`, the partitions that have not reported their epoch yet.
+    unsettled/*=>awaited_epochs*/: BTreeSet<u32>,
+    /// With `until_end`, the end offsets of the partitions that have not reached them yet.
     ends: Option<BTreeMap<u32, u64>>,
-    over: bool,
-    /// On its way out of the group: what is delivered now is void.
+    over/*=>finished*/: bool,
+    /// Whether the consumer has left its group. Later deliveries are discarded.
     left: bool,
     acks: BTreeMap<u64, Waiting>,
     acks_sent: u64,
     continued: ContinuedAcks,
     metrics: SessionMetrics,
-    /// Of an observer.
+    /// Set for an observer.
     pub(super) feed: Option<Feed>,
-    /// Of an observer: how batches may be compressed that it is sent.
+    /// The compression codecs that an observer accepts.
     pub(super) compressions: Vec<i32>,
-    /// Of an observer that has a name.
-    pub(super) named: Option<Named>,
-    /// Why an observer gets no more: what comes next was let go before it was read.
+    /// Set for a named observer.
+    pub(super) named/*=>name_guard*/: Option<Named>,
+    /// The error that ends an observer whose next events were deleted before it read them.
     pub(super) missed: Option<Error>,
 }
 
-/// An ack frame of the client, in parts at the shards.
-struct Waiting {
+/// A client's ack frame that is waiting for confirmation from one or more shards.
+struct Waiting/*=>PendingAck*/ {
     request_id: u64,
-    /// The ack that this frame is a piece of, if any.
+    /// The key of the multi-frame ack that this frame belongs to, if any.
     whole: Option<u64>,
-    /// What it takes while it waits.
+    /// The memory charged for it.
     bytes: usize,
-    /// What each shard was asked, until it answers.
+    /// The ranges sent to each shard that has not responded yet.
     parts: BTreeMap<usize, Vec<OffsetRange>>,
     refused: Vec<AckRefusal>,
 }
 
 impl Waiting {
-    /// A shard has answered. A refusal without a range is one of all that the shard was asked.
-    fn answered(&mut self, shard: usize, refused: Vec<AckRefusal>) {
-        let Some(asked) = self.parts.remove(&shard) else { return };
+    /// Records a shard's response. A rejection without a range applies to all ranges that were sent to the shard.
+    fn answered/*=>record_response*/(&mut self, shard: usize, refused: Vec<AckRefusal>) {
+        let Some(sent) = self.parts.remove(&shard) else { return };
         for refusal in refused {
             match (refusal.range, refusal.error) {
                 (Some(range), error) => self.refused.push(AckRefusal { range: Some(range), error }),
                 (None, error) => {
                     let error = error.unwrap_or_default();
-                    self.refused.extend(asked.iter().map(|range| refuse(*range, error.clone())));
+                    self.refused.extend(sent.iter().map(|range| refuse(*range, error.clone())));
                 }
             }
         }
@@ -156,36 +158,38 @@ impl Subscription {
         }
     }
 
-    /// `settled` is false until every partition has said its epoch.
+    /// Makes `has_all_epochs` return false until every partition has reported its epoch.
     pub(super) fn await_epochs(&mut self) {
         self.unsettled = self.epochs.keys().copied().collect();
     }
 
-    pub(super) fn settled(&self) -> bool {
+    pub(super) fn settled/*=>has_all_epochs*/(&self) -> bool {
         self.unsettled.is_empty()
     }
 
-    /// Ends when every partition has come this far.
+    /// Makes the subscription end once every partition has reached its offset in `ends`.
     pub(super) fn end_at(&mut self, ends: BTreeMap<u32, u64>) {
         self.ends = Some(ends);
     }
 
-    /// All has been sent.
-    pub(super) fn is_over(&self) -> bool {
+    /// Whether the subscription has ended, apart from the responses that are still in `outbox`.
+    pub(super) fn is_over/*=>is_finished*/(&self) -> bool {
         self.over
     }
 
-    /// Whether more is taken from the shards now. What they say while they are waited for waits, too.
-    pub(super) fn takes(&self) -> bool {
+    /// Whether to read more frames from the shards. While epochs are awaited the outbox is not sent, so its limit does
+    /// not apply.
+    pub(super) fn takes/*=>accepts_shard_frames*/(&self) -> bool {
         (self.outbox.len() < OUTBOX_MAX || !self.settled()) && !self.over
     }
 
-    /// Whether more is read of what the client sends: not while it leaves the answers unread.
-    pub(super) fn reads(&self) -> bool {
+    /// Whether to read more frames from the client. False while too many acks are unconfirmed or their responses
+    /// unread.
+    pub(super) fn reads/*=>accepts_client_frames*/(&self) -> bool {
         self.answers_bytes < ANSWERS_BYTES_MAX
     }
 
-    /// What the client gets next, taken out.
+    /// Removes and returns the next response for the client.
     pub(super) fn next_response(&mut self) -> Option<SubscribeResponse> {
         let response = self.outbox.pop_front()?;
         // An observer without credit still takes heartbeats, which must not keep its feed from pausing.
@@ -202,8 +206,8 @@ impl Subscription {
         Some(response)
     }
 
-    /// These deliveries wait here no more: their shards may send as much again. They are told by halves of their room, so
-    /// that it is not said for each event.
+    /// Returns the bytes of deliveries that have left this node's buffers to their shards' allowances. Grants are
+    /// batched to half an allowance, to avoid a frame per event.
     fn free(&mut self, deliveries: &[Delivery]) {
         for delivery in deliveries {
             let Some(shard) = self.deliveries.shard_of(delivery.partition) else { continue };
@@ -235,13 +239,13 @@ impl Subscription {
         self.window.as_ref().map_or(self.credit > 0, PrefetchWindow::has_capacity)
     }
 
-    /// Takes no more from the shards.
+    /// Stops reading from the shards.
     pub(super) fn end(&mut self) {
         self.over = true;
     }
 
-    /// Leaves the group, if this is a consumer of one: what the client has not acked goes to others. The answers to
-    /// its acks still come, then the deliveries end.
+    /// Leaves the group, so that unacked events go to other consumers. Pending acks are still confirmed before the
+    /// streams end. Returns false for an observer.
     pub(super) fn leave(&mut self) -> bool {
         if self.group.is_some() {
             self.left = true;
@@ -272,22 +276,22 @@ impl Subscription {
     }
 
     fn release_held_at(&self) -> Option<Instant> {
-        let (came, _) = self.held.front()?;
-        let release_at = *came + self.ack_deadline / 2;
+        let (arrived, _) = self.held.front()?;
+        let release_at = *arrived + self.ack_deadline / 2;
         if !self.may_deliver() {
             return Some(release_at);
         }
         self.blocked_until.map(|until| until.min(release_at))
     }
 
-    /// Returns the deliveries that have waited for half their ack deadline, so that other consumers can have them. An observer's feed
-    /// pauses instead, and rereads its events from the log.
+    /// Releases the deliveries that have waited for half their ack deadline, so that other consumers can have them. An
+    /// observer's feed pauses instead, and rereads its events from the log.
     pub(super) fn release(&mut self) {
         if let Some(feed) = &mut self.feed {
             return feed.pause();
         }
         let now = Instant::now();
-        self.release_held(self.held.iter().take_while(|(came, _)| *came + self.ack_deadline / 2 <= now).count());
+        self.release_held(self.held.iter().take_while(|(arrived, _)| *arrived + self.ack_deadline / 2 <= now).count());
         // Deliveries that waited behind a suspect used none of the client's credit, so it may never send more.
         if self.may_deliver() {
             self.regrant_released();
@@ -315,12 +319,12 @@ impl Subscription {
         }
     }
 
-    /// Whether an observer's feed has paused, and may go on once the client has taken all that is on its way.
+    /// Whether an observer's paused feed can resume once the frontend has sent its buffered responses.
     pub(super) fn may_resume(&self) -> bool {
         self.feed.as_ref().is_some_and(Feed::may_resume) && self.outbox.is_empty() && self.credit > 0
     }
 
-    /// Has an observer's feed go on.
+    /// Resumes an observer's paused feed.
     pub(super) async fn resume(&mut self) {
         if let Some(feed) = &mut self.feed {
             self.deliveries = feed.resume(&mut self.deliveries).await;
@@ -370,8 +374,8 @@ impl Subscription {
             if self.blocked_until.is_some() {
                 break;
             }
-            let (came, delivery) = self.held.pop_front().expect("it is not empty");
-            if now - came > self.ack_deadline / 10 {
+            let (arrived, delivery) = self.held.pop_front().expect("it is not empty");
+            if now - arrived > self.ack_deadline / 10 {
                 waited.push(range_of(&delivery));
             }
             for sole in self.isolation.sent(&delivery, range_of(&delivery), now).into_iter().flatten() {
@@ -393,12 +397,12 @@ impl Subscription {
         if !frame.deliveries.is_empty() {
             self.respond(subscribe_response::Frame::Deliveries(frame));
         }
-        // The client has all of the deadline.
+        // Extend deliveries that were held for long, so that the client gets the full ack deadline.
         self.extend(waited);
     }
 
-    /// A frame of the client.
-    pub(super) fn requested(&mut self, request: SubscribeRequest) -> Result<(), Error> {
+    /// Handles a frame from the client.
+    pub(super) fn requested/*=>on_client_frame*/(&mut self, request: SubscribeRequest) -> Result<(), Error> {
         let invalid = |message: &str| Err(weft_api::error(ErrorCode::InvalidArgument, message));
         let whole = self.continued.add(&request)?;
         match request.frame {
@@ -420,7 +424,8 @@ impl Subscription {
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
                     let count = ranges.len();
                     let nack = NackFrame { ranges, ..frame.clone() };
-                    // Not taken: the ack deadline gives the events out again.
+                    // If the request queue is full, the nack is dropped and the events are redelivered after the ack
+                    // deadline.
                     self.deliveries.request(shard, deliver_request::Frame::Nack(nack), count);
                 }
             }
@@ -453,7 +458,7 @@ impl Subscription {
 
     fn credited(&mut self, credit: u64) {
         self.credit = self.credit.saturating_add(i64::try_from(credit).unwrap_or(i64::MAX));
-        // An observer's shards are given as much as is passed on.
+        // An observer's shards get their credit as batches are passed on to the client.
         if self.group.is_some() {
             for (shard, credit) in self.split.give(credit) {
                 self.grant(shard, credit);
@@ -462,7 +467,7 @@ impl Subscription {
         }
     }
 
-    /// Lets a shard send as much more.
+    /// Grants a shard more credit.
     fn grant(&mut self, shard: usize, credit: u64) {
         self.deliveries.grant(shard, credit);
         self.split.given(shard, credit);
@@ -502,7 +507,7 @@ impl Subscription {
         }
     }
 
-    /// Answers the client once all parts of its ack are answered.
+    /// Responds to the client once all shards have responded to the ack.
     fn settle_ack(&mut self, key: u64) {
         if self.acks.get(&key).is_some_and(|waiting| waiting.parts.is_empty())
             && let Some(Waiting { request_id, whole, bytes, refused, .. }) = self.acks.remove(&key)
@@ -515,7 +520,7 @@ impl Subscription {
         }
     }
 
-    /// Ranges by the shard of their partition, and refusals of those that have none, or are none.
+    /// Groups ranges by shard. Also returns rejections for ranges that are empty or name an unknown partition.
     fn by_shard(&self, ranges: Vec<OffsetRange>) -> (BTreeMap<usize, Vec<OffsetRange>>, Vec<AckRefusal>) {
         let mut shards = BTreeMap::<usize, Vec<OffsetRange>>::new();
         let mut unknown = Vec::new();
@@ -536,8 +541,8 @@ impl Subscription {
         (shards, unknown)
     }
 
-    /// A frame of a shard.
-    pub(super) fn delivered(&mut self, shard: usize, frame: deliver_response::Frame) {
+    /// Handles a frame from a shard.
+    pub(super) fn delivered/*=>on_shard_frame*/(&mut self, shard: usize, frame: deliver_response::Frame) {
         match frame {
             deliver_response::Frame::Deliveries(frame) => self.hold(shard, frame),
             deliver_response::Frame::Packed(frame) => {
@@ -575,7 +580,7 @@ impl Subscription {
         self.drop_stale(shard, &stale);
     }
 
-    /// What an older owner sent is void, and costs the client nothing.
+    /// Discards deliveries from an earlier epoch, and returns their credit and bytes to the shard.
     fn drop_stale(&mut self, shard: usize, stale: &[Delivery]) {
         if !stale.is_empty() {
             self.metrics.stale_deliveries.inc_by(stale.len() as u64);
@@ -584,8 +589,8 @@ impl Subscription {
         }
     }
 
-    /// An owner begins to act: what an older one sent is void.
-    fn began(&mut self, frame: EpochFrame) {
+    /// Handles a new leader's epoch frame, which invalidates the partition's earlier deliveries.
+    fn began/*=>begin_epoch*/(&mut self, frame: EpochFrame) {
         self.unsettled.remove(&frame.partition);
         let Some(epoch) = self.epochs.get_mut(&frame.partition) else { return };
         if *epoch >= frame.epoch {
@@ -617,11 +622,11 @@ fn range_of(delivery: &Delivery) -> OffsetRange {
     OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
 }
 
-/// What an answer takes while it waits for the client.
+/// Returns the memory charged for a queued ack response.
 fn bytes_of(answer: &AckAnswer) -> usize {
     ANSWER_BYTES + answer.refused.len() * (size_of::<AckRefusal>() + ANSWER_BYTES)
 }
 
-fn refuse(range: OffsetRange, error: Error) -> AckRefusal {
+fn refuse/*=>rejection*/(range: OffsetRange, error: Error) -> AckRefusal {
     AckRefusal { range: Some(range), error: Some(error) }
 }

@@ -1,5 +1,5 @@
-//! A second frontend, for tests alone: length-prefixed postcard over a pipe. That it is short, and needs nothing but `SessionManager`, is
-//! what it shows.
+//! A minimal frontend for tests: length-prefixed postcard over a pipe. It shows that a frontend needs only
+//! `SessionManager`.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -20,13 +20,13 @@ use crate::forward::testing::{TestNode, node};
 
 mod validation;
 
-/// What a client says. The first frame opens the session.
+/// A frame from the client. The first one opens the session.
 #[derive(Debug, Serialize, Deserialize)]
-enum Ask {
+enum Ask/*=>ClientFrame*/ {
     Publish {
         topic: String,
     },
-    /// `last`: at so many events before the end; 0: at the first.
+    /// Starts `last` events before the end, or at the earliest event if `last` is 0.
     Subscribe {
         topic: String,
         group: String,
@@ -40,9 +40,9 @@ enum Ask {
     Ack(At),
 }
 
-/// What it is told.
+/// A frame for the client.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Tell {
+enum Tell/*=>ServerFrame*/ {
     Receipt { id: u64, offset: u64 },
     Event { at: At, data: Vec<u8> },
     Acked,
@@ -50,7 +50,7 @@ enum Tell {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct At {
+struct At/*=>EventPosition*/ {
     partition: u32,
     epoch: u64,
     offset: u64,
@@ -59,16 +59,16 @@ struct At {
 struct Pipe(Framed<DuplexStream, LengthDelimitedCodec>);
 
 impl Pipe {
-    async fn say(&mut self, frame: &impl Serialize) {
+    async fn say/*=>send*/(&mut self, frame: &impl Serialize) {
         self.0
-            .send(Bytes::from(postcard::to_stdvec(frame).expect("it can be written")))
+            .send(Bytes::from(postcard::to_stdvec(frame).expect("the frame serializes")))
             .await
             .expect("the other end reads");
     }
 
-    async fn hear<T: for<'a> Deserialize<'a>>(&mut self) -> Option<T> {
+    async fn hear/*=>receive*/<T: for<'a> Deserialize<'a>>(&mut self) -> Option<T> {
         let frame = self.0.next().await?.expect("a whole frame");
-        Some(postcard::from_bytes(&frame).expect("a frame of ours"))
+        Some(postcard::from_bytes(&frame).expect("a valid frame"))
     }
 }
 
@@ -101,12 +101,12 @@ async fn serve(sessions: SessionManager, mut pipe: Pipe) {
     }
 }
 
-/// Translates both ways while a session runs.
+/// Translates frames in both directions while a session runs.
 async fn relay<Q, R>(
     mut pipe: Pipe,
     open: Q,
-    ask: fn(Ask) -> Q,
-    tell: fn(R) -> Vec<Tell>,
+    to_request: fn(Ask) -> Q,
+    to_frames: fn(R) -> Vec<Tell>,
     session: impl AsyncFnOnce(
         futures::channel::mpsc::Receiver<Result<Q, Error>>,
         Sender<Result<R, Error>>,
@@ -121,13 +121,13 @@ async fn relay<Q, R>(
         tokio::select! {
             biased;
             Some(response) = responses_out.recv() => {
-                for frame in tell(response.expect("errors come at the end")) {
+                for frame in to_frames(response.expect("errors come at the end")) {
                     pipe.say(&frame).await;
                 }
             }
             ended = &mut session => return (pipe, ended),
             frame = pipe.hear(), if requests.is_some() => match frame {
-                Some(frame) => requests.as_mut().expect("just looked").send(Ok(ask(frame))).await.expect("it reads"),
+                Some(frame) => requests.as_mut().expect("checked by the guard").send(Ok(to_request(frame))).await.expect("the session is open"),
                 None => requests = None,
             },
         }
@@ -142,13 +142,13 @@ fn publishes(frame: Ask) -> PublishStreamRequest {
 }
 
 fn receipts(response: PublishStreamResponse) -> Vec<Tell> {
-    let tell = |answer: weft_proto::v1::PublishAnswer| match answer.result {
+    let to_frame = |answer: weft_proto::v1::PublishAnswer| match answer.result {
         Some(publish_answer::Result::Receipt(receipt)) => {
             Tell::Receipt { id: answer.request_id, offset: receipt.offset.expect("it is committed") }
         }
         other => Tell::Failed(format!("{other:?}")),
     };
-    response.answers.into_iter().map(tell).collect()
+    response.answers.into_iter().map(to_frame).collect()
 }
 
 fn subscribes(frame: Ask) -> SubscribeRequest {
@@ -167,22 +167,22 @@ fn deliveries(response: SubscribeResponse) -> Vec<Tell> {
     let data = |record: &[u8]| Event::decode(record).expect("an event").data.to_vec();
     match response.frame {
         Some(subscribe_response::Frame::Deliveries(frame)) => {
-            let tell = |delivery: weft_proto::v1::Delivery| {
+            let to_frame = |delivery: weft_proto::v1::Delivery| {
                 let at = At { partition: delivery.partition, epoch: delivery.epoch, offset: delivery.offset };
                 Tell::Event { at, data: data(&delivery.event) }
             };
-            frame.deliveries.into_iter().map(tell).collect()
+            frame.deliveries.into_iter().map(to_frame).collect()
         }
         Some(subscribe_response::Frame::Packed(frame)) => {
             let batch = Batch::parse(frame.packed).expect("a stored batch");
             let first = batch.header().base_offset;
-            let records = batch.records().expect("it came without compression");
+            let records = batch.records().expect("the batch is uncompressed");
             let records: Vec<_> = records.map(|(_, record)| record).collect();
-            let tell = |(offset, record): (u64, &Bytes)| Tell::Event {
+            let to_frame = |(offset, record): (u64, &Bytes)| Tell::Event {
                 at: At { partition: frame.partition, epoch: 0, offset },
                 data: data(record),
             };
-            (first..).zip(&records).map(tell).collect()
+            (first..).zip(&records).map(to_frame).collect()
         }
         Some(subscribe_response::Frame::Ack(answer)) if answer.refused.is_empty() => vec![Tell::Acked],
         _ => Vec::new(),
@@ -198,7 +198,7 @@ async fn connect(sessions: &SessionManager, node: &TestNode, first: Ask) -> Pipe
     pipe
 }
 
-/// Those of a node.
+/// Creates a session manager for `node` with the default settings.
 pub(super) fn sessions(node: &TestNode) -> SessionManager {
     SessionManager::new(
         node.forward.clone(),
@@ -212,7 +212,7 @@ pub(super) fn sessions(node: &TestNode) -> SessionManager {
 }
 
 #[tokio::test]
-async fn a_door_of_another_protocol_publishes_observes_and_consumes() {
+async fn custom_frontend_publishes_observes_and_consumes() {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
     let sessions = sessions(&node);
@@ -226,13 +226,13 @@ async fn a_door_of_another_protocol_publishes_observes_and_consumes() {
     for group in ["", "g"] {
         let open = Ask::Subscribe { topic: topic(), group: group.into(), last: 0 };
         let mut subscriber = connect(&sessions, &node, open).await;
-        let mut given = Vec::new();
+        let mut delivered = Vec::new();
         for offset in 0..3 {
             let Some(Tell::Event { at, data }) = subscriber.hear().await else { panic!("no event {offset}") };
             assert_eq!((at.offset, data), (offset, vec![offset as u8; 10]));
-            given.push(at);
+            delivered.push(at);
         }
-        for at in given.into_iter().filter(|_| !group.is_empty()) {
+        for at in delivered.into_iter().filter(|_| !group.is_empty()) {
             subscriber.say(&Ask::Ack(at)).await;
             assert_eq!(subscriber.hear().await, Some(Tell::Acked));
         }

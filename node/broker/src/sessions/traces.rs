@@ -7,8 +7,8 @@ use weft_cluster::caller::{Caller, Trace};
 use weft_proto::v1::{Event, PublishRequest};
 use weft_telemetry::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
 
-/// Begins what is seen of a publish. Its events go on with the trace of the request, unless they have their own; the caller that
-/// comes back is for what is done for the publish.
+/// Starts the span of a unary publish, and adds its trace context to the events that have none. Returns the caller with
+/// that context, for the work done on behalf of the publish.
 pub(super) fn begin(
     tracer: &Tracer,
     caller: Caller,
@@ -26,13 +26,14 @@ pub(super) fn begin(
     (caller, span)
 }
 
-/// Begins what is seen of single events that come in one frame of a stream, by the trace of the first.
+/// Starts the span for the events of one stream frame, in the trace of the first event.
 pub(super) fn begin_events(tracer: &Tracer, topic: &str, events: &[Event]) -> Option<TraceSpan> {
     let first = events.first().filter(|_| tracer.is_on())?;
     span(tracer, &trace_of(first), topic, events.len())
 }
 
-/// The same for a batch that its producer has packed. It is stored as it is: a trace that begins here ends at the owner.
+/// Like `begin_events`, for a packed batch. The batch is stored unchanged, so a trace that starts here ends at the
+/// shard leader.
 pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Option<TraceSpan> {
     if !tracer.is_on() {
         return None;
@@ -42,7 +43,7 @@ pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Optio
 }
 
 /// Adds the trace context to an event that has none. A header that would exceed a limit of the event is omitted.
-pub(super) fn go_on(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
+pub(super) fn go_on/*=>inject*/(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
     let Some(parent) = trace.parent().filter(|_| !event.headers.contains_key(TRACEPARENT)) else { return };
     for (name, value) in [(TRACEPARENT, parent), (TRACESTATE, trace.state())] {
         if value.is_empty() || event.headers.contains_key(name) {
@@ -71,7 +72,7 @@ mod tests {
     const OF_EVENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     #[test]
-    fn events_go_on_with_the_trace_of_their_request_unless_they_have_their_own() {
+    fn events_inherit_request_trace_unless_they_have_one() {
         let own = Event { headers: [(TRACEPARENT.to_owned(), OF_EVENT.to_owned())].into(), ..Event::default() };
         let mut request = PublishRequest { events: vec![Event::default(), own], ..PublishRequest::default() };
         let caller = Caller::anonymous().traced(Trace::received(OF_REQUEST, "vendor=1"));
@@ -83,7 +84,7 @@ mod tests {
         assert_eq!([traces[0].state(), traces[1].state()], ["vendor=1", ""]);
         let mut request = PublishRequest { events: vec![Event::default()], ..PublishRequest::default() };
         begin(&Tracer::default(), Caller::anonymous(), &mut request, EVENT_BYTES_MAX);
-        assert!(request.events[0].headers.is_empty(), "nothing is added where there is no trace");
+        assert!(request.events[0].headers.is_empty(), "no header is added without a trace");
     }
 
     #[test]

@@ -80,7 +80,7 @@ impl SessionManager {
     /// # Errors
     ///
     /// `SCHEMA_MISMATCH`.
-    pub async fn fits(&self, topic: TopicId, event: &Event) -> Result<(), Error> {
+    pub async fn fits/*=>validate_event*/(&self, topic: TopicId, event: &Event) -> Result<(), Error> {
         let validation = self.validate_events(topic, std::slice::from_ref(event));
         validation.finish().await.into_values().next().map_or(Ok(()), Err)
     }
@@ -117,7 +117,7 @@ impl SessionManager {
                 Some(result) => job.violations.extend(result.err().map(|error| (index, error))),
                 None => {
                     is_inline = false;
-                    // Headers are left out, because they take far more memory decoded than the publish has reserved.
+                    // Omit the headers, because decoded they take far more memory than the publish has reserved.
                     let Event { key, data, r#type, datacontenttype, .. } = event.clone();
                     job.events.push_back((index, Event { key, data, r#type, datacontenttype, ..Event::default() }));
                 }

@@ -14,14 +14,14 @@ use crate::forward::fanout::Fan;
 use crate::forward::ring::Found;
 
 impl Leg {
-    /// Where an observer is that has come to what is stored now; `None` for all others.
+    /// Returns the observer's next offsets if it may use shared feeds and has reached `live_from` in every partition.
     fn live(&self) -> Option<BTreeMap<u32, u64>> {
         let live_from = self.spec.live_from.as_ref()?;
         let next = self.lock().next.clone();
         next.iter().all(|(partition, next)| live_from.get(partition).is_some_and(|from| from <= next)).then_some(next)
     }
 
-    /// Whether the subscriber may go on with a shared feed, in place of a stream of its own.
+    /// Whether the subscriber can switch from its own stream to a shared feed.
     pub(super) fn may_share(&self) -> bool {
         self.live().is_some_and(|next| self.forward.may_share(self.spec.topic, &next))
     }
@@ -30,26 +30,26 @@ impl Leg {
         self.live().and_then(|next| self.forward.shared_feed(self.spec.topic, &next))
     }
 
-    /// Reads from a shared feed until it does not hold what comes next any more. False when the subscriber has left.
-    pub(super) async fn follow(&self, fan: &Arc<Fan>, requests: &mut Requests) -> bool {
-        // The session has checked it.
+    /// Reads from a shared feed until the observer falls out of its buffer. Returns false if the subscriber has left.
+    pub(super) async fn follow(&self, feed: &Arc<Fan>, requests: &mut Requests) -> bool {
+        // The session has already validated the filter.
         let filter = Filter::parse_any(&self.spec.filter).unwrap_or_default();
-        let place = fan.enter(self.member(), self.forward.inner.host.wall().0, &self.lock().next);
-        let mut news = fan.news();
+        let cursor = feed.enter(self.member(), self.forward.inner.host.wall().0, &self.lock().next);
+        let mut updates = feed.news();
         let mut last = u32::MAX;
         loop {
-            news.mark_unchanged();
+            updates.mark_unchanged();
             loop {
                 let found = {
                     let progress = self.lock();
-                    if progress.credit > 0 { fan.find(&progress.next, last) } else { None }
+                    if progress.credit > 0 { feed.find(&progress.next, last) } else { None }
                 };
                 match found {
                     Some((partition, Found::Batch(packed, end))) => {
                         if !self.take(partition, packed, end, filter.as_ref()).await {
                             return false;
                         }
-                        place.moved(partition, end);
+                        cursor.moved(partition, end);
                         last = partition;
                     }
                     Some((_, Found::Gone)) => return true,
@@ -60,17 +60,18 @@ impl Leg {
                 biased;
                 request = requests.recv() => match request {
                     Some(Request::Granted) => drop(self.granted()),
-                    // An observer acks nothing.
+                    // Observers do not ack.
                     Some(Request::Frame { .. }) => {}
                     None => return false,
                 },
-                changed = news.changed() => if changed.is_err() { return true },
+                changed = updates.changed() => if changed.is_err() { return true },
             }
         }
     }
 
-    /// Passes on what an observer wants of a batch that others get as well. False when nobody reads.
-    async fn take(&self, partition: u32, packed: Bytes, end: u64, filter: Option<&Filter>) -> bool {
+    /// Applies the observer's filter to a shared batch and passes on the matches. Returns false if the subscriber is
+    /// gone.
+    async fn take/*=>pass_filtered*/(&self, partition: u32, packed: Bytes, end: u64, filter: Option<&Filter>) -> bool {
         let places = filter.and_then(|filter| filter.pick(&Batch::parse(packed.clone()).ok()?).ok());
         if places.as_ref().is_some_and(Vec::is_empty) {
             self.lock().next.insert(partition, end);
@@ -81,7 +82,7 @@ impl Leg {
         self.pass(deliver_response::Frame::Packed(frame)).await
     }
 
-    /// How the subscriber is listed.
+    /// Describes the subscriber for observer listings.
     fn member(&self) -> GroupMember {
         let caller = &self.spec.caller;
         let node = self.forward.inner.links.me().id.0;

@@ -1,4 +1,4 @@
-//! Groups whose events are dispatched anew within an epoch.
+//! Tests of groups whose dispatch restarts within an epoch.
 
 use weft_proto::v1::{AckedRange, GroupOrder, GroupSettings, NackFrame, Settlement};
 
@@ -23,7 +23,7 @@ fn consumer(topic: TopicId, group: GroupId) -> DeliverySpec {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_comes_to_keep_an_order_keeps_it_for_what_is_out_too() {
+async fn switching_to_keyed_order_applies_to_in_flight_events() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     publish(&node, topic, 1, "k", batches(4, "k")).await;
@@ -32,44 +32,44 @@ async fn a_group_that_comes_to_keep_an_order_keeps_it_for_what_is_out_too() {
     let settings = ordered(GroupOrder::None);
     let create = internal::CreateGroup { topic: topic.0, name: name.clone(), start: 1, settings, ack_deadline_ms: 0 };
     node.propose(registry_command::Command::CreateGroup(create)).await;
-    // It is there already, and stays as it is.
+    // The group already exists, so this only returns its ID.
     let group = node.group(topic).await;
     let mut deliveries = node.forward.deliver(&consumer(topic, group));
-    let mut given = BTreeSet::new();
-    while given.len() < 4 {
-        let next = timeout(TIMEOUT, deliveries.next()).await.expect("all are given out").expect("legs run");
+    let mut delivered = BTreeSet::new();
+    while delivered.len() < 4 {
+        let next = timeout(TIMEOUT, deliveries.next()).await.expect("all events are delivered").expect("the streams are open");
         if let (_, deliver_response::Frame::Deliveries(frame)) = next {
-            given.extend(frame.deliveries.into_iter().map(|delivery| delivery.offset));
+            delivered.extend(frame.deliveries.into_iter().map(|delivery| delivery.offset));
         }
     }
     let keyed = internal::ConfigureGroup { topic: topic.0, name, settings: ordered(GroupOrder::Keyed) };
     node.propose(registry_command::Command::ConfigureGroup(keyed)).await;
     for offset in 0..4 {
         let (shard, delivery) = next_delivery(&mut deliveries).await;
-        assert_eq!((delivery.offset, delivery.dispatch), (offset, 2), "one after the other");
+        assert_eq!((delivery.offset, delivery.dispatch), (offset, 2), "redelivered one at a time");
         let ack = AckFrame { request_id: 1 + offset, ranges: vec![range_of(&delivery)], ..AckFrame::default() };
         assert!(deliveries.request(shard, deliver_request::Frame::Ack(ack), 1));
     }
     node.stop().await;
 }
 
-/// So many deliveries, each with its shard.
-async fn given(deliveries: &mut DeliveryStreams, count: usize) -> Vec<(usize, v1::Delivery)> {
-    let mut given = Vec::new();
-    while given.len() < count {
-        match timeout(AT_ONCE, deliveries.next()).await.expect("given out at once").expect("legs run") {
+/// Waits for at least `count` deliveries, and returns each with its shard.
+async fn given/*=>collect_deliveries*/(deliveries: &mut DeliveryStreams, count: usize) -> Vec<(usize, v1::Delivery)> {
+    let mut delivered = Vec::new();
+    while delivered.len() < count {
+        match timeout(AT_ONCE, deliveries.next()).await.expect("prompt delivery").expect("the streams are open") {
             (shard, deliver_response::Frame::Deliveries(frame)) => {
-                given.extend(frame.deliveries.into_iter().map(|delivery| (shard, delivery)));
+                delivered.extend(frame.deliveries.into_iter().map(|delivery| (shard, delivery)));
             }
             (_, deliver_response::Frame::Ack(answer)) => assert_eq!(answer.refused, vec![]),
             _ => {}
         }
     }
-    given
+    delivered
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_seek_on_one_partition_leaves_the_others_of_its_shard_alone() {
+async fn seek_does_not_affect_other_partitions_of_shard() {
     // There are four shards: two of five partitions share one.
     const PARTITIONS: u32 = 5;
     let node = node(&MemoryDisk::default()).await;
@@ -80,7 +80,7 @@ async fn a_seek_on_one_partition_leaves_the_others_of_its_shard_alone() {
     let (sought, other) = pairs.find(|(one, two)| view.shard_of(id(*one)) == view.shard_of(id(*two))).expect("a pair");
     for index in [sought, other] {
         let mut keys = (0..).map(|number: u32| number.to_string());
-        let key = keys.find(|key| partition_of(key.as_bytes(), PARTITIONS) == index).expect("one of them goes there");
+        let key = keys.find(|key| partition_of(key.as_bytes(), PARTITIONS) == index).expect("some key maps to the partition");
         publish(&node, topic, PARTITIONS, &key, batches(2, &key)).await;
     }
     let group = node.group(topic).await;
@@ -99,28 +99,28 @@ async fn a_seek_on_one_partition_leaves_the_others_of_its_shard_alone() {
     assert_eq!(node.forward.settle(&Caller::anonymous(), id(sought), settle, TIMEOUT).await, Ok(0));
     let (_, again) = given(&mut deliveries, 1).await.remove(0);
     assert_eq!((again.partition, again.offset), (sought, 0));
-    assert!(first.iter().all(|(_, before)| before.dispatch < again.dispatch), "it was given out later");
+    assert!(first.iter().all(|(_, before)| before.dispatch < again.dispatch), "the redelivery has a later dispatch");
 
     let (shard, before) = first.iter().find(|(_, delivery)| delivery.partition == sought).expect("one of each");
     let ack = AckFrame { request_id: 1, ranges: vec![range_of(before)], ..AckFrame::default() };
     assert!(deliveries.request(*shard, deliver_request::Frame::Ack(ack), 1));
-    match timeout(TIMEOUT, deliveries.next()).await.expect("it is answered").expect("legs run") {
-        (_, deliver_response::Frame::Ack(answer)) => assert_eq!(answer.refused.len(), 1, "it is void since the seek"),
-        (_, other) => panic!("the next of its key waits for the later delivery: {other:?}"),
+    match timeout(TIMEOUT, deliveries.next()).await.expect("the ack gets a response").expect("the streams are open") {
+        (_, deliver_response::Frame::Ack(answer)) => assert_eq!(answer.refused.len(), 1, "the seek invalidated it"),
+        (_, other) => panic!("the key's next event must wait for the redelivery: {other:?}"),
     }
 
     let (shard, held) = first.into_iter().find(|(_, delivery)| delivery.partition == other).expect("one of each");
     let ack = AckFrame { request_id: 2, ranges: vec![range_of(&held)], ..AckFrame::default() };
     assert!(deliveries.request(shard, deliver_request::Frame::Ack(ack), 1));
     let (_, next) = given(&mut deliveries, 1).await.remove(0);
-    assert_eq!((next.partition, next.offset), (other, 1), "it was still with its consumer");
-    assert_eq!(node.forward.inner.metrics.deliver_opens.get(), opens, "its consumer has joined once");
+    assert_eq!((next.partition, next.offset), (other, 1), "the other partition's delivery stayed valid");
+    assert_eq!(node.forward.inner.metrics.deliver_opens.get(), opens, "the consumer did not rejoin");
     node.stop().await;
 }
 
-/// A cursor that holds as many ranges as it may takes no other: what a consumer gives up then is not parked.
+/// A cursor at its range limit accepts no new range, so the shard cannot dead-letter the event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_shard_refuses_to_park_is_given_out_again() {
+async fn redelivers_event_that_shard_cannot_park() {
     const RANGES: u64 = weft_cluster::shard::CURSOR_RANGES_MAX as u64;
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
@@ -141,7 +141,7 @@ async fn what_the_shard_refuses_to_park_is_given_out_again() {
     };
     let partition = PartitionId { topic, index: 0 };
     let skipped = node.forward.settle(&Caller::anonymous(), partition, settle, TIMEOUT).await;
-    assert_eq!(skipped.expect("there is room for so many"), RANGES);
+    assert_eq!(skipped.expect("the ranges fit the cursor"), RANGES);
 
     let mut deliveries = node.forward.deliver(&consumer(topic, group));
     let (shard, first) = next_delivery(&mut deliveries).await;
@@ -149,7 +149,7 @@ async fn what_the_shard_refuses_to_park_is_given_out_again() {
     let nack = NackFrame { ranges: vec![range_of(&first)], park: true, ..NackFrame::default() };
     assert!(deliveries.request(shard, deliver_request::Frame::Nack(nack), 1));
     loop {
-        // The next of its key may be out before the refusal is known.
+        // The key's next event may be delivered before the rejection is known.
         let (_, delivery) = next_delivery(&mut deliveries).await;
         if delivery.offset == 0 {
             assert!(delivery.dispatch > first.dispatch);

@@ -1,4 +1,4 @@
-//! What an owner's metrics say of topics and groups, by their names.
+//! Tests of a shard leader's per-topic and per-group metrics.
 
 use weft_telemetry::MetricsRegistry;
 

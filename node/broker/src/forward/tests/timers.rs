@@ -1,4 +1,4 @@
-//! What is due, by a clock that the test sets: delayed events and the ticks of schedules.
+//! Tests of delayed events and schedules, with a clock that the test controls.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,8 +12,8 @@ use super::*;
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// The world as it is, at another time.
-struct Clocked {
+/// The production host with a manually set wall clock.
+struct Clocked/*=>ManualClockHost*/ {
     world: Production,
     wall: AtomicI64,
 }
@@ -81,15 +81,15 @@ impl World {
         self.clock.wall().0
     }
 
-    /// Sets the clock. Nobody looks at one without a reason: a change of the registry is one.
-    async fn pass(&self, ms: i64) {
+    /// Advances the clock, and then changes the registry, which makes the shard's timer reread the clock.
+    async fn pass/*=>advance*/(&self, ms: i64) {
         self.clock.wall.fetch_add(ms, Ordering::Relaxed);
         let group =
             CreateGroup { topic: self.partition.topic.0, name: format!("g{}", self.now()), ..Default::default() };
         self.node.propose(registry_command::Command::CreateGroup(group)).await;
     }
 
-    /// Publishes an event for later; returns its ticket.
+    /// Publishes a delayed event and returns its ticket.
     async fn delay(&self, data: &str, deliver_at_ms: i64) -> u64 {
         let mut packer = Packer::new(Limits::default());
         let event = Event { data: data.to_owned().into(), deliver_at_ms, ..Event::default() };
@@ -103,18 +103,18 @@ impl World {
     }
 
     async fn ticket(&self, ticket: u64, cancel: bool) -> v1::Ticket {
-        let ask = AskTicket { topic: self.partition.topic.0, partition: 0, ticket, cancel, caller: None };
-        self.node.forward.ticket(&Caller::anonymous(), ask, TIMEOUT).await.expect("its state")
+        let query = AskTicket { topic: self.partition.topic.0, partition: 0, ticket, cancel, caller: None };
+        self.node.forward.ticket(&Caller::anonymous(), query, TIMEOUT).await.expect("its state")
     }
 
-    /// The first events, once there are so many.
+    /// Waits until `count` events are stored, and returns their data.
     async fn stored(&self, count: u64) -> Vec<Bytes> {
         observe(&self.node, self.partition.topic, 1, count).await.remove(&0).unwrap_or_default()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_events_are_stored_in_the_order_of_their_times_and_not_before() {
+async fn stores_delayed_events_in_due_order_and_never_early() {
     let world = World::new().await;
     let now = world.now();
     let last = world.delay("in three hours", now + 3 * HOUR_MS).await;
@@ -137,7 +137,7 @@ async fn delayed_events_are_stored_in_the_order_of_their_times_and_not_before() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn schedules_tick_and_make_up_for_what_they_are_told_to() {
+async fn schedules_fire_and_follow_catch_up_policy() {
     let world = World::new().await;
     for (name, catch_up) in [("all", CatchUp::All), ("none", CatchUp::None)] {
         let when = Some(schedule::When::EveryMs(HOUR_MS as u64));
@@ -147,11 +147,11 @@ async fn schedules_tick_and_make_up_for_what_they_are_told_to() {
         world.node.propose(registry_command::Command::CreateSchedule(create)).await;
     }
     let count = |events: &[Bytes], name: &str| events.iter().filter(|data| *data == name).count();
-    // Both were made within seconds; the clock stands still in between.
+    // Both schedules have the same start time, because the clock only moves in `advance`.
     world.pass(HOUR_MS).await;
     let events = world.stored(2).await;
     assert_eq!((count(&events, "all"), count(&events, "none")), (1, 1));
-    // Three more, of which two were missed.
+    // Three more ticks are due, two of which were missed.
     world.pass(3 * HOUR_MS).await;
     let events = world.stored(6).await;
     assert_eq!((count(&events, "all"), count(&events, "none")), (4, 2));

@@ -1,4 +1,4 @@
-//! Observers whose clients read nothing for a while, and one that keeps up.
+//! Tests of observer feeds with stalled clients and with a client that keeps up.
 
 use bytesize::ByteSize;
 use tokio::time::{sleep, timeout};
@@ -19,7 +19,7 @@ use crate::sessions::{EventsConfig, RESPONSES_WAITING_MAX, ReplyInboxes};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const EVENTS: u64 = 64;
 const EVENT_BYTES: usize = 60_000;
-/// Those of a batch of one event.
+/// Upper bound for the size of a batch of one event.
 const BATCH_BYTES: usize = EVENT_BYTES + 500;
 const AHEAD_BYTES: usize = 1 << 20;
 
@@ -33,12 +33,12 @@ fn opener(node: &TestNode, config: EventsConfig) -> SubscriptionOpener {
     SubscriptionOpener { sessions, tasks: node.tasks.clone() }
 }
 
-/// Publishes an event alone.
+/// Publishes one event in its own batch.
 async fn publish(opener: &SubscriptionOpener, event: Event) {
     let topic = "t".into();
     let ack = Ack::Committed.into();
     let request = PublishRequest { topic, ack, events: vec![event], ..PublishRequest::default() };
-    opener.sessions.publish(Caller::anonymous(), request, None).await.expect("it is taken");
+    opener.sessions.publish(Caller::anonymous(), request, None).await.expect("the publish is accepted");
 }
 
 fn large() -> Event {
@@ -47,11 +47,11 @@ fn large() -> Event {
 
 async fn observe(opener: &SubscriptionOpener, open: SubscribeOpen) -> PolledObserver {
     let open = SubscribeOpen { topic: "t".into(), ..open };
-    PolledObserver::open(opener, Caller::anonymous(), open).await.expect("it is opened")
+    PolledObserver::open(opener, Caller::anonymous(), open).await.expect("the observer opens")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_client_does_not_take_is_let_go_and_read_again() {
+async fn drops_and_rereads_buffer_of_stalled_client() {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
     let config = EventsConfig { observer_bytes_max: ByteSize(AHEAD_BYTES as u64), ..EventsConfig::default() };
@@ -62,26 +62,26 @@ async fn what_a_client_does_not_take_is_let_go_and_read_again() {
 
     let open = SubscribeOpen { start: StartAt::Earliest.into(), ..SubscribeOpen::default() };
     let mut observer = observe(&opener, open).await;
-    let held = || usize::try_from(node.forward.metrics().observer_bytes.get()).expect("nothing is given back twice");
-    // One is about to go to the frontend, which has the others.
+    let held = || usize::try_from(node.forward.metrics().observer_bytes.get()).expect("the gauge is not negative");
+    // `left` covers the batches that the frontend has buffered, plus one that is about to be sent to it.
     let mut most = 0;
     let left = (RESPONSES_WAITING_MAX + 1) * BATCH_BYTES;
     let began = Instant::now();
     let pauses = || opener.sessions.metrics().observer_pauses.get();
     while began.elapsed() < 3 * PAUSE_AFTER || pauses() == 0 {
-        assert!(began.elapsed() < TIMEOUT, "{} bytes wait, and none is let go", held());
+        assert!(began.elapsed() < TIMEOUT, "{} bytes are buffered, and the feed has not paused", held());
         most = most.max(held());
         sleep(Duration::from_millis(5)).await;
     }
     assert!((AHEAD_BYTES..=AHEAD_BYTES + left + BATCH_BYTES).contains(&most), "{most} bytes were read ahead");
-    assert!(held() <= left + KEPT_BYTES, "{} bytes still wait", held());
+    assert!(held() <= left + KEPT_BYTES, "{} bytes are still buffered", held());
     assert_eq!(pauses(), 1);
 
     let mut offsets = Vec::new();
     let stop = CancellationToken::new();
     while offsets.len() < EVENTS as usize {
-        let seen = observer.read(100, 1 << 20, Instant::now() + TIMEOUT, &stop).await.expect("it goes on");
-        assert!(!seen.is_empty(), "nothing comes after {} events", offsets.len());
+        let seen = observer.read(100, 1 << 20, Instant::now() + TIMEOUT, &stop).await.expect("the subscription is open");
+        assert!(!seen.is_empty(), "nothing arrived after {} events", offsets.len());
         offsets.extend(seen.iter().map(|seen| seen.offset));
     }
     assert_eq!(offsets, (0..EVENTS).collect::<Vec<_>>());
@@ -90,7 +90,7 @@ async fn what_a_client_does_not_take_is_let_go_and_read_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_node_has_compressed_waits_so_and_is_read_as_it_was() {
+async fn buffers_batches_compressed_and_returns_original_data() {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
     let opener = opener(&node, EventsConfig { compression: Compression::Lz4, ..EventsConfig::default() });
@@ -102,10 +102,10 @@ async fn what_the_node_has_compressed_waits_so_and_is_read_as_it_was() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TIMEOUT, is_there).await.expect("it comes");
-    assert!(node.forward.metrics().observer_bytes.get() < 1_000, "it waits as it is stored");
+    timeout(TIMEOUT, is_there).await.expect("the batch arrives");
+    assert!(node.forward.metrics().observer_bytes.get() < 1_000, "the batch is buffered compressed");
     let seen = observer.read(1, 1 << 20, Instant::now() + TIMEOUT, &CancellationToken::new()).await;
-    let record = seen.expect("it goes on").remove(0).record;
+    let record = seen.expect("the subscription is open").remove(0).record;
     assert_eq!(event(record).expect("an event").data, large().data);
     drop(observer);
     node.stop().await;
@@ -127,9 +127,9 @@ fn spec(topic: TopicId) -> DeliverySpec {
     }
 }
 
-/// It would be refused there once the topic has let go of what nobody has asked for.
+/// Resuming at a skipped offset would fail once retention has deleted the events that the filter skipped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_feed_is_not_set_back_to_what_its_filter_has_passed_over() {
+async fn resumes_after_events_skipped_by_filter() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(2).await;
     let opener = opener(&node, EventsConfig::default());
@@ -141,8 +141,8 @@ async fn a_feed_is_not_set_back_to_what_its_filter_has_passed_over() {
     let mut feed = Feed::new(&opener.sessions, spec);
 
     let key = |index| (0..).map(|number| format!("k{number}")).find(|key| partition_of(key.as_bytes(), 2) == index);
-    let quiet = key(0).expect("one of many");
-    let busy = key(1).expect("one of many");
+    let quiet = key(0).expect("some key maps to the partition");
+    let busy = key(1).expect("some key maps to the partition");
     for _ in 0..EVENTS {
         publish(&opener, Event { key: quiet.clone().into(), r#type: "other".into(), ..Event::default() }).await;
     }
@@ -150,13 +150,13 @@ async fn a_feed_is_not_set_back_to_what_its_filter_has_passed_over() {
         publish(&opener, Event { key: busy.clone().into(), r#type: "wanted".into(), ..large() }).await;
     }
     while feed.held.len() < 3 {
-        let (shard, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let (shard, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
         feed.hold(shard, frame);
     }
     let until = Instant::now() + TIMEOUT;
     while deliveries.reached()[&0] < EVENTS {
-        assert!(Instant::now() < until, "it has come to {:?}", deliveries.reached());
+        assert!(Instant::now() < until, "stuck at {:?}", deliveries.reached());
         sleep(Duration::from_millis(5)).await;
     }
 
@@ -164,14 +164,14 @@ async fn a_feed_is_not_set_back_to_what_its_filter_has_passed_over() {
     assert!(feed.pop().is_some() && feed.may_resume(), "one is kept");
     deliveries = feed.resume(&mut deliveries).await;
     assert_eq!(feed.spec.partitions, BTreeMap::from([(0, EVENTS), (1, 1)]));
-    let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+    let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
     assert!(matches!(&frame, Frame::Packed(frame) if frame.partition == 1 && end_of(frame) == 2), "{frame:?}");
     drop(deliveries);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_is_sent_ahead_to_a_client_that_keeps_up() {
+async fn prefetch_grows_for_client_that_keeps_up() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     let opener = opener(&node, EventsConfig { observer_bytes_max: ByteSize::mib(3), ..EventsConfig::default() });
@@ -182,7 +182,7 @@ async fn more_is_sent_ahead_to_a_client_that_keeps_up() {
         (0..waiting).filter_map(|_| feed.pop()).map(|((_, bytes), _)| bytes).collect::<Vec<_>>()
     };
     let bytes = AHEAD_BYTES as u64;
-    assert_eq!(again(3), [bytes, bytes, 2 * bytes], "others wait behind the first two");
-    assert_eq!([again(1), again(1)], [[2 * bytes], [bytes]], "3 MiB are the most");
+    assert_eq!(again(3), [bytes, bytes, 2 * bytes], "credit grows only when the buffer is empty");
+    assert_eq!([again(1), again(1)], [[2 * bytes], [bytes]], "the limit is 3 MiB");
     node.stop().await;
 }

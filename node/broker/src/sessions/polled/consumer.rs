@@ -21,7 +21,7 @@ use super::prefetched::Prefetched;
 use super::tokens::{self, DeliveryPosition, place};
 use super::{ANSWER_BYTES_MAX, SubscriptionOpener};
 
-/// How long an answer that has room waits for more events.
+/// How long a response that is not full waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
 /// How long a response waits for released events to come back.
 const RETURN_TIME: Duration = Duration::from_millis(25);
@@ -46,11 +46,11 @@ pub struct PolledConsumer {
     credit: u64,
     /// The prefetch limit: the most that the client has polled for, and at least one event per shard. With less, the session would
     /// hold events back where they cannot be released from here.
-    ahead: u64,
+    ahead/*=>prefetch_limit*/: u64,
     ack_deadline: Duration,
     /// Fetched by the client and not settled, with their deadlines.
     fetched: BTreeMap<DeliveryPosition, Instant>,
-    /// Ack frames sent.
+    /// The number of ack frames sent, which is also the last request ID.
     acks: u64,
 }
 
@@ -91,13 +91,13 @@ impl PolledConsumer {
 
     /// Buffers deliveries between polls. If the client does not poll again soon, they are released to other consumers without
     /// counting as failures. Cancel-safe.
-    pub async fn tend(&mut self) -> Infallible {
+    pub async fn tend/*=>buffer_between_polls*/(&mut self) -> Infallible {
         self.tend_until_ended().await;
         std::future::pending().await
     }
 
-    /// Like `tend`, but resolves when the subscription has ended. The next poll returns the reason.
-    pub(super) async fn tend_until_ended(&mut self) {
+    /// Like `buffer_between_polls`, but resolves when the subscription has ended. The next poll returns the reason.
+    pub(super) async fn tend_until_ended/*=>buffer_until_ended*/(&mut self) {
         loop {
             let is_full = self.bytes() > ANSWER_BYTES_MAX;
             let release_at = if is_full { self.polled_at } else { self.polled_at + self.hold_time };
@@ -113,10 +113,10 @@ impl PolledConsumer {
     }
 
     async fn release(&mut self) {
-        let room = self.frames.room().await;
+        let permit = self.frames.room().await;
         let frame = Some(release(self.waiting.release()));
-        if let Some(room) = room {
-            room.send(Ok(SubscribeRequest { frame }));
+        if let Some(permit) = permit {
+            permit.send(Ok(SubscribeRequest { frame }));
         }
     }
 
@@ -170,9 +170,9 @@ impl PolledConsumer {
     ///
     /// Fails if the subscription has ended.
     pub async fn wait(&mut self, events_max: usize, until: Instant, stop: &CancellationToken) -> Result<(), Error> {
-        // What has waited here for longer than its deadline is somebody else's by now.
+        // Drop deliveries that were buffered past their ack deadline, because the leader has taken them back.
         let now = Instant::now();
-        self.waiting.retain(|came, _| now.duration_since(came) < self.ack_deadline);
+        self.waiting.retain(|arrived, _| now.duration_since(arrived) < self.ack_deadline);
         self.fetched.retain(|_, until| *until > now);
         self.ahead = self.ahead.max(events_max as u64);
         let more = self.ahead.saturating_sub(self.credit + self.waiting.len() as u64);
@@ -224,26 +224,26 @@ impl PolledConsumer {
         let mut waited = Vec::new();
         while events.len() < events_max
             && bytes < ANSWER_BYTES_MAX
-            && let Some((came, delivery)) = self.waiting.pop()
+            && let Some((arrived, delivery)) = self.waiting.pop()
         {
             bytes += delivery.event.len();
-            if now.duration_since(came) > self.ack_deadline / 10 {
+            if now.duration_since(arrived) > self.ack_deadline / 10 {
                 waited.push(place(&delivery));
             }
             self.fetched.insert(place(&delivery), now + self.ack_deadline);
             events.push(delivery);
         }
-        // The client has all of the deadline.
+        // Extend deliveries that were buffered for long, so that the client gets the full ack deadline.
         if !waited.is_empty() {
             self.frames.send(Request::Extend(ExtendFrame { ranges: tokens::ranges(waited) })).await;
         }
         events
     }
 
-    /// Gives back what was fetched and has reached no client: others get it, and it counts as no failure.
-    pub(crate) async fn give_back(&mut self, events: &[Delivery]) {
+    /// Releases fetched events that never reached a client. Other consumers get them, and no failure is counted.
+    pub(crate) async fn give_back/*=>release_fetched*/(&mut self, events: &[Delivery]) {
         let release = |ranges| Request::Nack(NackFrame { ranges, release: true, ..NackFrame::default() });
-        // What it does not have any more is somebody else's already.
+        // An error means that some events are no longer in flight here, so they need no release.
         let _ = self.tell(events.iter().map(place).collect(), release).await;
     }
 
@@ -252,14 +252,14 @@ impl PolledConsumer {
         self.ack_deadline
     }
 
-    fn take(&mut self, frame: Response) {
+    fn take/*=>handle_frame*/(&mut self, frame: Response) {
         match frame {
             Response::Deliveries(frame) => {
                 let now = Instant::now();
                 self.credit = self.credit.saturating_sub(frame.deliveries.len() as u64);
                 self.waiting.extend(now, frame.deliveries);
             }
-            // What an older owner delivered is void.
+            // Deliveries from earlier epochs are invalid.
             Response::Epoch(now) => {
                 self.waiting.retain(|_, it| it.partition != now.partition || it.epoch >= now.epoch);
             }
@@ -272,15 +272,15 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// Returns the first rejection. All other events are acked.
-    pub async fn ack(&mut self, places: Vec<DeliveryPosition>, result: Bytes) -> Result<(), Error> {
-        for place in &places {
-            self.fetched.remove(place);
+    pub async fn ack(&mut self, positions: Vec<DeliveryPosition>, result: Bytes) -> Result<(), Error> {
+        for position in &positions {
+            self.fetched.remove(position);
         }
-        let ranges = tokens::ranges(places);
+        let ranges = tokens::ranges(positions);
         self.acks += 1;
         let request_id = self.acks;
         self.frames.send(Request::Ack(AckFrame { request_id, ranges, result, continued: false })).await;
-        let answered = async {
+        let confirmed = async {
             loop {
                 match self.frames.next().await? {
                     Response::Ack(answer) if answer.request_id == request_id => return Ok::<_, Error>(answer.refused),
@@ -288,8 +288,8 @@ impl PolledConsumer {
                 }
             }
         };
-        let late = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
-        let refused: Vec<_> = timeout(ACK_TIMEOUT, answered).await.map_err(late)??;
+        let timed_out = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
+        let refused: Vec<_> = timeout(ACK_TIMEOUT, confirmed).await.map_err(timed_out)??;
         refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
     }
 
@@ -298,20 +298,20 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// `FAILED_PRECONDITION` if some events are no longer in flight. The others are still processed.
-    pub async fn tell(
+    pub async fn tell/*=>update_deliveries*/(
         &mut self,
-        places: Vec<DeliveryPosition>,
+        positions: Vec<DeliveryPosition>,
         request: impl Fn(Vec<OffsetRange>) -> Request,
     ) -> Result<(), Error> {
         let now = Instant::now();
-        let has = |place: &DeliveryPosition| self.fetched.get(place).is_some_and(|until| *until > now);
-        let (held, gone): (Vec<DeliveryPosition>, Vec<DeliveryPosition>) = places.into_iter().partition(has);
+        let has = |position: &DeliveryPosition| self.fetched.get(position).is_some_and(|until| *until > now);
+        let (held, gone): (Vec<DeliveryPosition>, Vec<DeliveryPosition>) = positions.into_iter().partition(has);
         if !held.is_empty() {
             let request = request(tokens::ranges(held.clone()));
             let extended = matches!(request, Request::Extend(_)).then(|| now + self.ack_deadline);
-            for place in held {
-                self.fetched.remove(&place);
-                self.fetched.extend(extended.map(|until| (place, until)));
+            for position in held {
+                self.fetched.remove(&position);
+                self.fetched.extend(extended.map(|until| (position, until)));
             }
             self.frames.send(request).await;
         }
@@ -324,6 +324,6 @@ impl PolledConsumer {
     }
 }
 
-fn release(places: Vec<DeliveryPosition>) -> Request {
-    Request::Nack(NackFrame { ranges: tokens::ranges(places), release: true, ..NackFrame::default() })
+fn release(positions: Vec<DeliveryPosition>) -> Request {
+    Request::Nack(NackFrame { ranges: tokens::ranges(positions), release: true, ..NackFrame::default() })
 }

@@ -13,10 +13,10 @@ use weft_proto::v1::{
 use super::SubscriptionOpener;
 use crate::sessions::RESPONSES_WAITING_MAX;
 
-/// Requests on their way to the session: each call sends one or two, and waits.
+/// Capacity of the request channel to the session. Each client call sends one or two requests and then waits.
 const REQUESTS_MAX: usize = 4;
-/// An observer's responses are single batches, often of one event, and a frontend writes those that are buffered together. So
-/// many are buffered if the observer's credit limits them to `SMALL_CREDIT_BYTES`.
+/// Capacity of the response channel for an observer whose credit is at most `SMALL_CREDIT_BYTES`. Each response is a
+/// single batch, often of one event, and a frontend writes all buffered responses together.
 const OBSERVER_RESPONSES_MAX: usize = 128;
 const SMALL_CREDIT_BYTES: u64 = 64 << 10;
 
@@ -33,12 +33,12 @@ pub async fn abandon(requests: SessionRequests) {
 
 /// The client's end of a session. When it is dropped, a consumer leaves gracefully and its earlier requests still apply.
 pub struct SessionFrames {
-    /// `None` once it leaves.
+    /// `None` once the client has left.
     requests: Option<SessionRequests>,
     responses: SessionResponses,
-    /// Why the session has ended, if nobody was told yet.
+    /// The error that ended the session, until `next` returns it.
     ended: Option<Error>,
-    /// Of a consumer: where it leaves its group.
+    /// For a consumer, spawns the task that leaves the group.
     tasks: Option<Tasks>,
 }
 
@@ -75,9 +75,9 @@ impl SessionFrames {
 
     /// Splits the session for a client with its own connection. Dropping the sender makes a consumer leave gracefully; then read the
     /// receiver to its end.
-    pub fn apart(mut self) -> (SessionRequests, SessionResponses) {
+    pub fn apart/*=>into_channels*/(mut self) -> (SessionRequests, SessionResponses) {
         self.tasks = None;
-        let requests = self.requests.take().expect("it is there until it is dropped");
+        let requests = self.requests.take().expect("the sender is present until drop");
         (requests, std::mem::replace(&mut self.responses, mpsc::channel(1).1))
     }
 
@@ -107,7 +107,7 @@ impl SessionFrames {
     }
 
     /// Reserves a slot to send one frame without waiting. Returns `None` if the session has ended.
-    pub async fn room(&self) -> Option<mpsc::Permit<'_, Result<SubscribeRequest, Error>>> {
+    pub async fn room/*=>reserve*/(&self) -> Option<mpsc::Permit<'_, Result<SubscribeRequest, Error>>> {
         self.requests.as_ref()?.reserve().await.ok()
     }
 
@@ -144,10 +144,10 @@ impl SessionFrames {
 impl Drop for SessionFrames {
     fn drop(&mut self) {
         self.requests = None;
-        // An observer has ended when nobody reads what it gets.
+        // An observer's session ends by closing its response channel.
         let Some(tasks) = &self.tasks else { return };
         let mut responses = std::mem::replace(&mut self.responses, mpsc::channel(1).1);
-        // The session answers what it was told, gives back what was not acked, and ends.
+        // Drain the responses, so that the session can finish pending requests, release unacked events and end.
         tasks.spawn("polled leave", async move { while responses.recv().await.is_some() {} });
     }
 }

@@ -24,14 +24,14 @@ pub struct PolledObserver {
     topic_id: TopicId,
     unreadable: Counter,
     filter: String,
-    /// Where the client is, by partition.
+    /// The client's next offset in each partition.
     offsets: BTreeMap<u32, u64>,
     waiting: VecDeque<ObservedEvent>,
     waiting_bytes: usize,
     /// Bytes of batches that were taken from the session, and not yet returned to it as credit.
     owed_credit: u64,
-    /// It was to read until the end, and is there.
-    over: bool,
+    /// Whether an observer that reads until the end has received the end frame.
+    over/*=>reached_end*/: bool,
 }
 
 /// An event buffered for the client.
@@ -61,7 +61,7 @@ impl PolledObserver {
         let topic = open.topic.clone();
         let unreadable = opener.sessions.metrics().unreadable.clone();
         let filter = open.filter.clone();
-        // What waits for the client stays as it is stored: so it takes less, and all observers share it.
+        // Accept compressed batches, so that buffered ones use less memory and are shared by all observers.
         let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
         let (frames, opened) = SessionFrames::open(opener, caller, open).await?;
         Ok(PolledObserver {
@@ -126,11 +126,11 @@ impl PolledObserver {
         let mut bytes = 0;
         while events.len() < events_max
             && bytes < bytes_max
-            && let Some(seen) = self.waiting.pop_front()
+            && let Some(observed) = self.waiting.pop_front()
         {
-            bytes += seen.record.len();
-            self.offsets.insert(seen.partition, seen.next);
-            events.push(seen);
+            bytes += observed.record.len();
+            self.offsets.insert(observed.partition, observed.next);
+            events.push(observed);
         }
         self.waiting_bytes -= bytes;
         Ok(events)
@@ -142,11 +142,11 @@ impl PolledObserver {
     }
 
     /// Returns whether an observer that reads until the end has reached it.
-    pub fn is_over(&self) -> bool {
+    pub fn is_over/*=>is_finished*/(&self) -> bool {
         self.over && self.waiting.is_empty()
     }
 
-    /// Cancel-safe.
+    /// Returns the consumed bytes to the session as credit. Cancel-safe.
     async fn return_credit(&mut self) {
         if self.owed_credit > 0 {
             self.frames.send(Request::Credit(self.owed_credit)).await;
@@ -154,7 +154,7 @@ impl PolledObserver {
         }
     }
 
-    fn take(&mut self, frame: Response) -> Result<(), Error> {
+    fn take/*=>handle_frame*/(&mut self, frame: Response) -> Result<(), Error> {
         let PackedFrame { partition, from_offset, packed, places } = match frame {
             Response::Packed(frame) => frame,
             frame => {
@@ -163,19 +163,19 @@ impl PolledObserver {
             }
         };
         self.owed_credit += packed.len() as u64;
-        let wrong = |wrong| error(ErrorCode::Corrupt, format!("cannot decode a stored batch: {wrong}"));
-        let batch = Batch::parse(packed).map_err(wrong)?;
+        let corrupt = |reason| error(ErrorCode::Corrupt, format!("cannot decode a stored batch: {reason}"));
+        let batch = Batch::parse(packed).map_err(corrupt)?;
         let first = batch.header().base_offset;
         let end = batch.header().base_offset + u64::from(batch.count());
         let epoch = batch.header().term;
         let stored_ms = batch.header().log_time_ms;
-        let wanted = |place: u32| {
-            first + u64::from(place) >= from_offset && (places.is_empty() || places.binary_search(&place).is_ok())
+        let wanted = |index: u32| {
+            first + u64::from(index) >= from_offset && (places.is_empty() || places.binary_search(&index).is_ok())
         };
         let before = self.waiting.len();
         let mut skipped = Vec::new();
-        for (place, record) in batch.records().map_err(wrong)?.filter(|(place, _)| wanted(*place)) {
-            let offset = first + u64::from(place);
+        for (index, record) in batch.records().map_err(corrupt)?.filter(|(index, _)| wanted(*index)) {
+            let offset = first + u64::from(index);
             if !is_event(&record) {
                 skipped.push(offset);
                 continue;
@@ -194,7 +194,7 @@ impl PolledObserver {
                 "skipped stored records that are not valid events"
             );
         }
-        // What the filter passes over behind the last is passed with it.
+        // The last matching event also advances the client past the filtered-out events after it.
         if let Some(last) = self.waiting.iter_mut().skip(before).next_back() {
             last.next = end;
         }

@@ -21,9 +21,9 @@ use super::consumer::PolledConsumer;
 use super::tokens::DeliveryPosition;
 use super::{GroupName, SubscriptionOpener};
 
-/// Requests on their way to a consumer.
-const ASKS_WAITING_MAX: usize = 64;
-/// A consumer that nobody has asked for so long, beyond its ack deadline, leaves.
+/// Capacity of a consumer's request queue.
+const ASKS_WAITING_MAX/*=>REQUESTS_WAITING_MAX*/: usize = 64;
+/// A consumer leaves its group after it has had no request for its ack deadline plus this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All shared consumers of a node. Cheap to clone.
@@ -34,19 +34,19 @@ pub struct SharedConsumers {
 
 struct Inner {
     opener: SubscriptionOpener,
-    /// The node leaves.
+    /// Cancelled when the node shuts down.
     stop: CancellationToken,
     groups: Mutex<BTreeMap<GroupName, mpsc::Sender<Ask>>>,
 }
 
-/// What a client asks of a consumer.
-enum Ask {
+/// A client's request to a shared consumer.
+enum Ask/*=>ConsumerRequest*/ {
     Poll(Poll),
-    /// `topic`: the id that the tokens name.
+    /// `topic` is the topic ID in the delivery tokens.
     Settle {
         topic: u32,
-        places: Vec<DeliveryPosition>,
-        how: SettleAction,
+        places/*=>positions*/: Vec<DeliveryPosition>,
+        how/*=>action*/: SettleAction,
         reply: oneshot::Sender<Result<(), Error>>,
     },
 }
@@ -71,7 +71,7 @@ pub enum SettleAction {
     /// Ack the deliveries with this result.
     Ack(Bytes),
     /// Nack, dead-letter or extend the deliveries, with the frame that the function builds from their ranges.
-    Tell(Box<dyn Fn(Vec<OffsetRange>) -> Frame + Send>),
+    Tell/*=>Update*/(Box<dyn Fn(Vec<OffsetRange>) -> Frame + Send>),
 }
 
 impl SharedConsumers {
@@ -102,12 +102,13 @@ impl SharedConsumers {
         let topic = open.topic.clone();
         let on = On::Topic(&namespace, &topic);
         sessions.check(caller, Permission::Subscribe, on)?;
-        // The consumer has the name of whoever came first, and goes on for the others when that one may not.
+        // The consumer joins under the first caller's name, but with the node's authority, so that it keeps serving the
+        // others if that caller loses access.
         let first = Caller { proof: Proof::Node, ..caller.clone() };
         let (reply, replied) = oneshot::channel();
         let poll = Ask::Poll(Poll { events_max, until, reply });
-        let asks = self.consumer(&first, open, events_max)?;
-        asks.send(poll).await.map_err(|_| left())?;
+        let requests = self.consumer(&first, open, events_max)?;
+        requests.send(poll).await.map_err(|_| left())?;
         tokio::select! {
             biased;
             refusal = sessions.refused(caller, Permission::Subscribe, on) => Err(refusal),
@@ -124,8 +125,8 @@ impl SharedConsumers {
         &self,
         caller: &Caller,
         group: &GroupName,
-        (topic, places): (u32, Vec<DeliveryPosition>),
-        how: SettleAction,
+        (topic, positions): (u32, Vec<DeliveryPosition>),
+        action: SettleAction,
     ) -> Result<(), Error> {
         let on = On::Topic(&group.topic.namespace, &group.topic.name);
         self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
@@ -137,55 +138,55 @@ impl SharedConsumers {
             );
             error(ErrorCode::FailedPrecondition, message)
         };
-        let asks = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
+        let requests = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
         let (reply, replied) = oneshot::channel();
-        asks.send(Ask::Settle { topic, places, how, reply }).await.map_err(|_| elsewhere())?;
+        requests.send(Ask::Settle { topic, places: positions, how: action, reply }).await.map_err(|_| elsewhere())?;
         replied.await.unwrap_or_else(|_| Err(elsewhere()))
     }
 
-    /// The consumer of a group; it joins if there is none.
+    /// Returns the request channel of a group's consumer, and starts the consumer if there is none.
     fn consumer(&self, caller: &Caller, open: SubscribeOpen, events_max: usize) -> Result<mpsc::Sender<Ask>, Error> {
         let topic = super::QualifiedName { namespace: open.namespace.clone(), name: open.topic.clone() };
         let group = GroupName { topic, name: open.group.clone() };
         let mut groups = self.inner.groups.lock();
-        if let Some(asks) = groups.get(&group).filter(|asks| !asks.is_closed()) {
-            return Ok(asks.clone());
+        if let Some(requests) = groups.get(&group).filter(|requests| !requests.is_closed()) {
+            return Ok(requests.clone());
         }
-        groups.retain(|_, asks| !asks.is_closed());
+        groups.retain(|_, requests| !requests.is_closed());
         if groups.len() >= SHARED_CONSUMERS_MAX {
             const LIMIT: &str = "shared_consumers_max";
             let message =
                 format!("HTTP clients of this node already consume from {SHARED_CONSUMERS_MAX} groups ({LIMIT})");
             return Err(over(ErrorCode::Overloaded, LIMIT, SHARED_CONSUMERS_MAX as u64, message));
         }
-        let (asks, asked) = mpsc::channel(ASKS_WAITING_MAX);
+        let (requests, inbox) = mpsc::channel(ASKS_WAITING_MAX);
         let opener = self.inner.opener.clone();
         let stop = self.inner.stop.clone();
         let caller = caller.clone();
         self.inner.opener.tasks.spawn("shared consumer", async move {
             let ended = match PolledConsumer::join(&opener, caller, open, events_max).await {
-                Ok(consumer) => Shared { consumer, asked, polls: VecDeque::new(), stop }.run().await,
-                Err(error) => Some((error, asked, VecDeque::new())),
+                Ok(consumer) => Shared { consumer, asked: inbox, polls: VecDeque::new(), stop }.run().await,
+                Err(error) => Some((error, inbox, VecDeque::new())),
             };
-            if let Some((error, asked, polls)) = ended {
-                refuse(&error, asked, polls);
+            if let Some((error, inbox, polls)) = ended {
+                refuse(&error, inbox, polls);
             }
         });
-        groups.insert(group, asks.clone());
+        groups.insert(group, requests.clone());
         Ok(asks)
     }
 }
 
-/// What a client is told whose consumer has just left.
-fn left() -> Error {
+/// The error for a client whose shared consumer has just left the group.
+fn left/*=>consumer_left*/() -> Error {
     error(ErrorCode::NotReady, "this node's consumer has just left the group; retry the request")
 }
 
-/// Tells all that wait, and all that are about to, why the consumer has ended.
-fn refuse(error: &Error, mut asked: mpsc::Receiver<Ask>, mut polls: VecDeque<Poll>) {
-    asked.close();
-    while let Ok(ask) = asked.try_recv() {
-        match ask {
+/// Fails all waiting and queued requests with the error that ended the consumer.
+fn refuse/*=>fail_requests*/(error: &Error, mut inbox: mpsc::Receiver<Ask>, mut polls: VecDeque<Poll>) {
+    inbox.close();
+    while let Ok(request) = inbox.try_recv() {
+        match request {
             Ask::Poll(poll) => polls.push_back(poll),
             Ask::Settle { reply, .. } => drop(reply.send(Err(error.clone()))),
         }
@@ -196,24 +197,25 @@ fn refuse(error: &Error, mut asked: mpsc::Receiver<Ask>, mut polls: VecDeque<Pol
 }
 
 /// A consumer and the clients that wait for its events.
-struct Shared {
+struct Shared/*=>SharedConsumer*/ {
     consumer: PolledConsumer,
-    asked: mpsc::Receiver<Ask>,
+    asked/*=>inbox*/: mpsc::Receiver<Ask>,
     polls: VecDeque<Poll>,
     stop: CancellationToken,
 }
 
 impl Shared {
-    /// Serves until nobody has asked for long (`None`) or the subscription ends.
+    /// Serves requests until the consumer is idle, which returns `None`, or until the subscription ends, which returns
+    /// the error and the unserved requests.
     async fn run(mut self) -> Option<(Error, mpsc::Receiver<Ask>, VecDeque<Poll>)> {
         let idle = self.consumer.ack_deadline() + IDLE_TIMEOUT;
         let mut leave_at = Instant::now() + idle;
         loop {
             self.polls.retain(|poll| !poll.reply.is_closed());
-            let asked = match self.polls.front_mut() {
+            let next_request = match self.polls.front_mut() {
                 None => tokio::select! {
                     biased;
-                    ask = self.asked.recv() => ask,
+                    request = self.asked.recv() => request,
                     () = sleep_until(leave_at) => return None,
                     // The next poll joins again, because the topic or group may have been recreated by then.
                     () = self.consumer.tend_until_ended() => return Some((left(), self.asked, self.polls)),
@@ -223,8 +225,8 @@ impl Shared {
                     let until = first.until;
                     tokio::select! {
                         biased;
-                        ask = self.asked.recv() => ask,
-                        // Its client has gone.
+                        request = self.asked.recv() => request,
+                        // The client has disconnected.
                         () = first.reply.closed() => continue,
                         waited = self.consumer.wait(events_max, until, &self.stop) => match waited {
                             Ok(()) => {
@@ -237,21 +239,21 @@ impl Shared {
                 }
             };
             leave_at = Instant::now() + idle;
-            match asked? {
+            match next_request? {
                 Ask::Poll(poll) => {
-                    // By when they give up, so that none waits for another one's time.
+                    // Order polls by deadline, so that none times out late because it is queued behind a longer one.
                     let at = self.polls.partition_point(|other| other.until <= poll.until);
                     self.polls.insert(at, poll);
                 }
-                Ask::Settle { topic, places, how, reply } => {
-                    let _ = reply.send(self.settle(topic, places, how).await);
+                Ask::Settle { topic, places: positions, how: action, reply } => {
+                    let _ = reply.send(self.settle(topic, positions, action).await);
                 }
             }
         }
     }
 
-    /// Gives the client that has waited longest, or has to go first, what there is.
-    async fn answer(&mut self) {
+    /// Responds to the poll with the earliest deadline, with the available events.
+    async fn answer/*=>respond*/(&mut self) {
         let Some(Poll { events_max, reply, .. }) = self.polls.pop_front() else { return };
         let events = self.consumer.fetch(events_max).await;
         if let Err(Ok(PolledEvents { events, .. })) =
@@ -261,13 +263,13 @@ impl Shared {
         }
     }
 
-    async fn settle(&mut self, topic: u32, places: Vec<DeliveryPosition>, how: SettleAction) -> Result<(), Error> {
+    async fn settle(&mut self, topic: u32, positions: Vec<DeliveryPosition>, action: SettleAction) -> Result<(), Error> {
         if topic != self.consumer.topic {
             return Err(error(ErrorCode::FailedPrecondition, "the token belongs to a topic that was deleted"));
         }
-        match how {
-            SettleAction::Ack(result) => self.consumer.ack(places, result).await,
-            SettleAction::Tell(frame) => self.consumer.tell(places, frame).await,
+        match action {
+            SettleAction::Ack(result) => self.consumer.ack(positions, result).await,
+            SettleAction::Tell(frame) => self.consumer.tell(positions, frame).await,
         }
     }
 }

@@ -15,7 +15,7 @@ use super::{GroupName, QualifiedName};
 pub type DeliveryPosition = (u32, u64, u64);
 
 /// Returns a delivery's position.
-pub fn place(delivery: &Delivery) -> DeliveryPosition {
+pub fn place/*=>delivery_position*/(delivery: &Delivery) -> DeliveryPosition {
     (delivery.partition, join_dispatch(delivery.epoch, delivery.dispatch), delivery.offset)
 }
 
@@ -38,29 +38,29 @@ pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<Delivery
     }
     let mut groups = BTreeMap::<_, Vec<DeliveryPosition>>::new();
     for token in tokens {
-        let wrong = || {
+        let invalid = || {
             let message = format!("{} is not a delivery token; pass the delivery's token unchanged", shown(token));
             error(ErrorCode::InvalidArgument, message)
         };
-        let (group, place) = one(token).ok_or_else(wrong)?;
-        groups.entry(group).or_default().push(place);
+        let (group, position) = one(token).ok_or_else(invalid)?;
+        groups.entry(group).or_default().push(position);
     }
     Ok(groups)
 }
 
-fn one(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
-    let [namespace, topic, name, place] = token.splitn(5, '/').collect::<Vec<_>>()[..] else { return None };
-    let [id, partition, epoch, offset] = place.splitn(5, '.').collect::<Vec<_>>()[..] else { return None };
+fn one/*=>parse_token*/(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
+    let [namespace, topic, name, position] = token.splitn(5, '/').collect::<Vec<_>>()[..] else { return None };
+    let [id, partition, epoch, offset] = position.splitn(5, '.').collect::<Vec<_>>()[..] else { return None };
     let topic = QualifiedName { namespace: namespace.to_owned(), name: topic.to_owned() };
     let group = GroupName { topic, name: name.to_owned() };
     Some(((group, id.parse().ok()?), (partition.parse().ok()?, epoch.parse().ok()?, offset.parse().ok()?)))
 }
 
 /// Merges positions into ranges.
-pub fn ranges(mut places: Vec<DeliveryPosition>) -> Vec<OffsetRange> {
-    places.sort_unstable();
+pub fn ranges(mut positions: Vec<DeliveryPosition>) -> Vec<OffsetRange> {
+    positions.sort_unstable();
     let mut ranges = Vec::<OffsetRange>::new();
-    for (partition, epoch, offset) in places {
+    for (partition, epoch, offset) in positions {
         let (epoch, dispatch) = split_dispatch(epoch);
         match ranges.last_mut() {
             Some(last)
@@ -90,24 +90,24 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_one_range() {
+    fn merges_adjacent_tokens_into_one_range() {
         let tokens = [token(1, 5, 8), token(0, 5, 7), token(1, 5, 7), token(1, 6, 9), token(1, 5, 8)];
-        let ((_, topic), places) = read(&tokens).expect("tokens").pop_first().expect("a group");
+        let ((_, topic), positions) = read(&tokens).expect("tokens").pop_first().expect("a group");
         assert_eq!(topic, 3);
-        let ranges = ranges(places);
+        let ranges = ranges(positions);
         let shown: Vec<_> = ranges.iter().map(|it| (it.partition, it.epoch, it.first, it.last)).collect();
         assert_eq!(shown, [(0, 5, 7, 7), (1, 5, 7, 8), (1, 6, 9, 9)]);
-        for wrong in ["", "a/b/c/1.2.3", "a/b/c/1.2.3.x", "a/b/1.2.3.4", "a/b/c/d/1.2.3.4"] {
-            assert_eq!(read(&[wrong.to_owned()]).map_err(|error| error.code()), Err(ErrorCode::InvalidArgument));
+        for invalid in ["", "a/b/c/1.2.3", "a/b/c/1.2.3.x", "a/b/1.2.3.4", "a/b/c/d/1.2.3.4"] {
+            assert_eq!(read(&[invalid.to_owned()]).map_err(|error| error.code()), Err(ErrorCode::InvalidArgument));
         }
     }
 
     #[test]
-    fn deliveries_from_before_a_seek_are_told_from_those_after_it() {
+    fn keeps_deliveries_before_and_after_seek_in_separate_ranges() {
         let tokens = [dispatched(0, 5, 7, 1), dispatched(0, 5, 8, 2), dispatched(0, 5, 9, 2)];
-        let (_, places) = read(&tokens).expect("tokens").pop_first().expect("a group");
+        let (_, positions) = read(&tokens).expect("tokens").pop_first().expect("a group");
         let range = |first, last, dispatch| OffsetRange { partition: 0, epoch: 5, first, last, dispatch };
-        assert_eq!(ranges(places), [range(7, 7, 1), range(8, 9, 2)]);
+        assert_eq!(ranges(positions), [range(7, 7, 1), range(8, 9, 2)]);
     }
 
     #[test]

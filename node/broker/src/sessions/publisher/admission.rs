@@ -67,14 +67,14 @@ impl PublishStream<'_> {
                 frame.batches.iter().map(batch_bytes).sum()
             }
         };
-        let makes_room = || match &frame {
+        let only_tombstones = || match &frame {
             Frame::Open(_) => false,
             Frame::Batch(batch) => batch_makes_room(&self.topic, &batch.packed),
             Frame::Events(frame) => makes_room(&self.topic, &frame.events),
             Frame::Batches(frame) => frame.batches.iter().all(|batch| makes_room(&self.topic, &batch.events)),
         };
         let charged = bytes - uncharged;
-        let quota = self.sessions.quota(&self.caller, &self.topic.namespace, charged, makes_room);
+        let quota = self.sessions.quota(&self.caller, &self.topic.namespace, charged, only_tombstones);
         if quota == Ok(Duration::ZERO) && self.reserved.try_add(bytes) {
             self.take(frame)?;
             return Ok(None);

@@ -20,7 +20,7 @@ use crate::forward::AppendOptions;
 /// The feature level that introduced delays and times to live.
 const TIMED_LEVEL: u32 = 2;
 
-/// What decides whether events are valid, and how they are packed.
+/// The settings that determine which events are valid and how they are packed.
 pub(super) struct BatchRules<'a> {
     pub(super) topic: &'a TopicRecord,
     pub(super) registry: &'a Registry,
@@ -29,7 +29,7 @@ pub(super) struct BatchRules<'a> {
     pub(super) now: Millis,
 }
 
-/// What a stream keeps of an `EventBatch` until it is answered.
+/// The part of an `EventBatch` that a stream keeps until it is answered.
 pub(super) struct SequencedBatch {
     pub(super) request_id: u64,
     pub(super) options: AppendOptions,
@@ -102,7 +102,7 @@ impl BatchRules<'_> {
         Ok((packed, SequencedBatch { request_id: batch.request_id, options, invalid }))
     }
 
-    /// Checks what does not depend on the events' contents, and returns their number.
+    /// Checks the batch apart from its events' contents, and returns the number of events.
     fn check_batch(&self, batch: &EventBatch) -> Result<u32, Error> {
         super::check_partition(self.topic, batch.partition)?;
         let count = batch.events.len();

@@ -27,7 +27,7 @@ const STEPS_PER_EVENT: u64 = 100;
 
 impl PublishStream<'_> {
     /// Processes a frame whose bytes are reserved. Expensive schema validation continues in `validating`.
-    pub(super) fn take(&mut self, frame: Frame) -> Result<(), Error> {
+    pub(super) fn take/*=>process*/(&mut self, frame: Frame) -> Result<(), Error> {
         let TopicRecord { namespace, name, .. } = &self.topic;
         self.sessions.check(&self.caller, Permission::Publish, On::Topic(namespace, name))?;
         let topic = TopicId(self.topic.id);
@@ -55,7 +55,7 @@ impl PublishStream<'_> {
         Ok(())
     }
 
-    pub(super) fn take_validated(&mut self, frame: Frame, mut violations: Violations) -> Result<(), Error> {
+    pub(super) fn take_validated/*=>process_validated*/(&mut self, frame: Frame, mut violations: Violations) -> Result<(), Error> {
         match frame {
             Frame::Batch(batch) => match violations.pop_first() {
                 Some((index, error)) => self.reject_packed(&batch, records::in_batch(index, error)),
@@ -90,7 +90,7 @@ impl PublishStream<'_> {
         self.answer(batch.request_id, Err(error));
     }
 
-    fn take_packed(&mut self, batch: PublishBatch) {
+    fn take_packed/*=>process_packed*/(&mut self, batch: PublishBatch) {
         let bytes = EVENT_BYTES + batch.packed.len();
         let span = traces::begin_batch(self.sessions.inner.forward.tracer(), &self.topic.name, &batch.packed);
         let pending = PendingBatch { requests: Requests::Packed(batch.request_id), bytes, span: span.map(Arc::new) };
@@ -98,7 +98,7 @@ impl PublishStream<'_> {
     }
 
     /// `violations` are indexed by the events of all batches in order.
-    fn take_batches(&mut self, frame: PublishBatches, mut violations: Violations) {
+    fn take_batches/*=>process_batches*/(&mut self, frame: PublishBatches, mut violations: Violations) {
         let sessions = self.sessions;
         let view = sessions.inner.forward.view();
         self.follow_settings(&view);
@@ -137,7 +137,7 @@ impl PublishStream<'_> {
         self.publisher.push(partition, packed, self.ack, deadline, pending);
     }
 
-    fn take_events(&mut self, mut frame: PublishEvents, mut violations: Violations) -> Result<(), Error> {
+    fn take_events/*=>process_events*/(&mut self, mut frame: PublishEvents, mut violations: Violations) -> Result<(), Error> {
         let view = self.sessions.inner.forward.view();
         self.follow_settings(&view);
         let now = self.sessions.inner.host.wall();

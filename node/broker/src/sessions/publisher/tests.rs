@@ -39,7 +39,7 @@ async fn an_open_stream_follows_a_new_deduplication_window() {
 }
 
 #[test]
-fn every_frame_that_is_read_is_taken() {
+fn processes_every_frame_that_is_read() {
     let frames = FRAMES_PER_TURN * 2 + 3;
     let mut requests = futures::stream::iter((0..frames).map(Ok::<_, Error>));
     let mut taken = Vec::new();

@@ -14,12 +14,12 @@ impl Subscription {
         while self.credit > 0 && self.outbox.is_empty() {
             while self.outbox.is_empty()
                 && !self.plain.as_ref().is_some_and(PlainEvents::is_full)
-                && let Some(((shard, again), frame)) = self.feed.as_mut().and_then(Feed::pop)
+                && let Some(((shard, credit), frame)) = self.feed.as_mut().and_then(Feed::pop)
             {
                 if self.wants(&frame) {
                     self.observe(frame)?;
                 }
-                self.grant(shard, again);
+                self.grant(shard, credit);
             }
             match self.plain.as_mut().filter(|plain| !plain.is_empty()).map(PlainEvents::next_frame) {
                 Some(Some(frame)) => self.respond(subscribe_response::Frame::Events(frame)),
