@@ -18,8 +18,8 @@ pub struct BufferedBody {
     _grant: MemoryGrant,
 }
 
-/// An answer's body, counted until the client has taken it.
-struct Answer {
+/// A response body and its memory reservation, which is released once the body has been sent.
+struct Answer/*=>ReservedBody*/ {
     bytes: Vec<u8>,
     _grant: MemoryGrant,
 }
@@ -30,19 +30,19 @@ impl AsRef<[u8]> for Answer {
     }
 }
 
-/// The bytes of an answer, which hold what `grant` has of the node's memory until they are sent.
+/// Resizes `grant` to the size of `bytes`, and holds it until the returned body is dropped.
 ///
 /// # Errors
-/// 429 without memory.
-pub(crate) fn counted(bytes: Vec<u8>, mut grant: MemoryGrant) -> Result<Bytes, Problem> {
+/// Returns 429 if the memory budget is exhausted.
+pub(crate) fn counted/*=>with_reservation*/(bytes: Vec<u8>, mut grant: MemoryGrant) -> Result<Bytes, Problem> {
     reserve(&mut grant, bytes.len())?;
     Ok(Bytes::from_owner(Answer { bytes, _grant: grant }))
 }
 
-/// Has `grant` hold so many bytes.
+/// Resizes `grant` to `bytes`.
 ///
 /// # Errors
-/// 429 without memory.
+/// Returns 429 if the memory budget is exhausted.
 pub(crate) fn reserve(grant: &mut MemoryGrant, bytes: usize) -> Result<(), Problem> {
     if grant.resize(bytes as u64) {
         return Ok(());
@@ -52,13 +52,13 @@ pub(crate) fn reserve(grant: &mut MemoryGrant, bytes: usize) -> Result<(), Probl
     Err(over(ErrorCode::Overloaded, LIMIT, grant.budget().bytes_max().unsigned_abs(), message).into())
 }
 
-/// Reads a body to its end, as long as `memory` has room for it. `bytes_max`: `api.message_bytes_max`.
+/// Reads a whole body, reserving `memory` as it arrives. `bytes_max` is `api.message_bytes_max`.
 ///
 /// # Errors
-/// 413 beyond `bytes_max`, 429 without memory, 408 when nothing more comes, 400 for a body that is broken.
+/// Returns 413 above `bytes_max`, 429 without free memory, 408 on a timeout, and 400 for a malformed body.
 pub(crate) async fn read(memory: &MemoryBudget, bytes_max: u64, mut body: Body) -> Result<BufferedBody, Problem> {
     let mut grant = memory.grant();
-    // One that says so itself is refused before it comes.
+    // Reject an oversized `Content-Length` before reading any of the body.
     check(body.size_hint().lower(), bytes_max)?;
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -85,8 +85,8 @@ fn check(bytes: u64, bytes_max: u64) -> Result<(), Problem> {
     Err(over(ErrorCode::TooLarge, LIMIT, bytes_max, message).into())
 }
 
-/// What a client is told whose body does not come to its end.
-pub(super) fn broken(error: &axum::Error) -> Problem {
+/// Converts a failure to read a request body into 408 for a timeout, and 400 otherwise.
+pub(super) fn broken/*=>read_error*/(error: &axum::Error) -> Problem {
     let mut source = error.source();
     while let Some(error) = source {
         if error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::TimedOut) {

@@ -20,18 +20,18 @@ use weft_cluster::registry::names::shown;
 use super::events::LAST_EVENT_ID;
 use super::files;
 
-/// How a page relates to what it asks, as browsers say it where nobody can listen.
+/// The relation between the requesting page and the target. Browsers send it only over TLS or to localhost.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Any origin.
 const ANY: &str = "*";
 
-/// Lets pages of these origins use the routes; of others, only those of this node itself.
+/// Restricts browser access to `routes` to pages from `origins` and from this node.
 pub(super) fn guard(routes: Router, origins: &[String]) -> Router {
     let allowed: Arc<[String]> = origins.into();
     let guarded = routes.layer(from_fn(move |request: Request, next: Next| {
-        let refusal = refusal(&request, &allowed);
+        let denial = refusal(&request, &allowed);
         async move {
-            match refusal {
+            match denial {
                 Some(problem) => problem.into_response(),
                 None => next.run(request).await,
             }
@@ -50,13 +50,14 @@ pub(super) fn guard(routes: Router, origins: &[String]) -> Router {
     guarded.layer(cors)
 }
 
-/// All browsers call themselves so.
+/// All browsers send a user agent with this prefix.
 fn is_browser(agent: &str) -> bool {
     agent.starts_with("Mozilla/")
 }
 
-/// Refuses a GET that changes something here, unless it is no browser's or comes from a page of this node: an image of any page sends
-/// one, without an origin.
+/// Guards a GET that has side effects: rejects it if it comes from a browser, unless the page is from this node.
+///
+/// Any site can trigger a GET with an image tag, and such a request has no `Origin` header.
 pub(super) fn check_get(headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
     if !is_browser(text(USER_AGENT)) || text(SEC_FETCH_SITE) == "same-origin" {
@@ -66,8 +67,9 @@ pub(super) fn check_get(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Problem::of_http(StatusCode::FORBIDDEN, message))
 }
 
-/// Why a page may not send this.
-fn refusal<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem> {
+/// Returns the error for a browser request that uses an untrusted host name (DNS rebinding), or that may have side
+/// effects and comes from an origin that is not allowed.
+fn refusal/*=>rejection*/<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem> {
     let text = |name| request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let host = text(HOST).or_else(|| request.uri().authority().map(ToString::to_string)).unwrap_or_default();
     let origin = text(ORIGIN);
@@ -91,7 +93,7 @@ fn refusal<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem>
     }
     let reads = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     let origin = origin.filter(|_| !reads || request.headers().contains_key(UPGRADE))?;
-    // Over TLS a page without it is no page of this node: somebody on the way may have made it.
+    // Over TLS, an `http` origin is not this node's own: an attacker on the network could have forged that page.
     let is_encrypted = request.extensions().get() == Some(&Scheme::HTTPS);
     let is_own = |(scheme, authority): (&str, &str)| {
         authority.eq_ignore_ascii_case(&host) && (!is_encrypted || scheme.eq_ignore_ascii_case("https"))
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_another_origin_changes_nothing() {
+    fn rejects_cross_origin_writes() {
         let request = |method: &str, origin: &str, upgrade: bool| {
             let request = http::Request::builder().method(method).uri("/").header(HOST, "localhost:7400");
             let request = if origin.is_empty() { request } else { request.header(ORIGIN, origin) };
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn over_tls_a_page_without_it_is_of_another_origin() {
+    fn http_origin_is_foreign_over_tls() {
         let status = |scheme: Scheme, origin: &str| {
             let request =
                 http::Request::post("/").header(HOST, "localhost:7400").header(ORIGIN, origin).extension(scheme);
@@ -143,12 +145,12 @@ mod tests {
         };
         assert_eq!(status(Scheme::HTTPS, "https://localhost:7400"), None);
         assert_eq!(status(Scheme::HTTPS, "http://localhost:7400"), Some(403));
-        // A proxy may have ended TLS before.
+        // A proxy may have terminated TLS.
         assert_eq!(status(Scheme::HTTP, "https://localhost:7400"), None);
     }
 
     #[test]
-    fn a_browser_that_was_led_here_by_a_foreign_name_gets_nothing() {
+    fn rejects_dns_rebinding() {
         let shop = "https://shop.example".to_owned();
         let refused = |host: &str, path: &str, name: &str, value: &str| {
             let request = http::Request::builder().uri(path).header(HOST, host).header(name, value).body(()).unwrap();
@@ -158,7 +160,7 @@ mod tests {
         let firefox = "Mozilla/5.0 (X11; Linux x86_64)";
         assert_eq!(refused("evil.example:7400", "/v1/topics", agent, firefox), Some(421));
         assert_eq!(refused("evil.example:7400", "/v1/topics", "origin", "http://evil.example:7400"), Some(421));
-        assert_eq!(refused("evil.example:7400", "/v1/topics", agent, "curl/8.5"), None, "names are for programs");
+        assert_eq!(refused("evil.example:7400", "/v1/topics", agent, "curl/8.5"), None, "only browsers are restricted");
         assert_eq!(refused("evil.example:7400", "/", agent, firefox), None);
         for host in ["127.0.0.1:7400", "[::1]:7400", "localhost:7400", "weft-0", "shop.example:7400"] {
             assert_eq!(refused(host, "/v1/topics", agent, firefox), None, "{host}");
@@ -166,7 +168,7 @@ mod tests {
         assert_eq!(refused("bus.example", "/v1/topics", "origin", "https://shop.example"), None);
     }
     #[test]
-    fn an_image_changes_nothing() {
+    fn rejects_cross_site_get_with_side_effects() {
         let check = |headers: &[(&'static str, &'static str)]| {
             let headers =
                 headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));

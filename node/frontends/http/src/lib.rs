@@ -1,7 +1,20 @@
 //! The HTTP frontend: the JSON API, events, files, and the proxy for users' HTTP services.
 //!
-//! [`router`] serves all non-gRPC requests on the client port from an [`HttpState`]. Connections, their limits and their memory
-//! belong to `weft-listener`, which stores the `Caller` in each request's extensions.
+//! [`router`] serves all non-gRPC requests on the client port from an [`HttpState`]. A request goes to the first of
+//! these that matches:
+//!
+//! 1. `proxy`, if a user's HTTP service claims its host and path.
+//! 2. `events` or `files`, which call the broker directly. Events are read as pages, as server-sent events, by polling
+//!    or over WebSocket.
+//! 3. `api`, which turns JSON and gRPC-Web into in-process gRPC requests, so that they share the gRPC API's validation
+//!    and errors.
+//!
+//! Connections and their limits belong to `weft-listener`, which stores the `Caller` in each request's extensions.
+//! Handlers run on the client workers, and can be cancelled at any `await` if the client disconnects.
+//!
+//! Buffered request bodies and event responses count against `api.memory_max`, and a request that does not fit gets
+//! 429. Files and proxied bodies are streamed. Weft's own errors are problem details (`weft_api::Problem`). `cors`
+//! protects Weft's own routes from cross-origin browser requests, but not users' services.
 
 mod api;
 mod body;
@@ -35,7 +48,7 @@ pub struct HttpState {
     /// Serves in-process gRPC requests.
     pub grpc: GrpcChannel,
     /// The descriptors of users' gRPC services.
-    pub described: DescriptorCache,
+    pub described/*=>descriptors*/: DescriptorCache,
     /// The proxy for users' HTTP services.
     pub calls: CallProxy<Http1Pool>,
     /// Runs subscriptions.
@@ -53,7 +66,7 @@ impl HttpState {
     ///
     /// # Errors
     /// Returns 413 above `api.message_bytes_max`, 429 without free memory, 408 on a timeout, and 400 for a malformed body.
-    pub async fn read(&self, body: axum::body::Body) -> Result<body::BufferedBody, weft_api::Problem> {
+    pub async fn read/*=>read_body*/(&self, body: axum::body::Body) -> Result<body::BufferedBody, weft_api::Problem> {
         body::read(&self.memory, self.body_bytes_max, body).await
     }
 
@@ -76,7 +89,7 @@ impl HttpState {
 }
 
 /// A router for JSON calls to users' gRPC services only, for other parts of the node that make such calls.
-pub fn calling<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> {
+pub fn calling/*=>call_router*/<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> {
     Router::new().route("/v1/call/{service}/{method}", post(api::call)).with_state(state)
 }
 
@@ -93,6 +106,6 @@ pub fn router(state: HttpState, origins: &[String]) -> Router {
         .fallback(api::other)
         .method_not_allowed_fallback(page::other_method)
         .with_state(state);
-    // Which pages may use a service is its own to say.
+    // Proxied requests bypass the CORS guard, because each service sets its own CORS policy.
     proxy.in_front_of(cors::guard(routes, origins).merge(files))
 }

@@ -10,7 +10,7 @@ use weft_cluster::registry::names::shown;
 use weft_telemetry::VERSION;
 
 /// `GET /`.
-pub(super) async fn show(scheme: Option<Extension<Scheme>>, headers: HeaderMap) -> Response {
+pub(super) async fn show/*=>index*/(scheme: Option<Extension<Scheme>>, headers: HeaderMap) -> Response {
     let is_encrypted = scheme.is_some_and(|Extension(scheme)| scheme == Scheme::HTTPS);
     let (kind, page) = match header(&headers, ACCEPT.as_str()).contains("text/html") {
         true => ("text/html; charset=utf-8", html(is_encrypted)),
@@ -19,8 +19,8 @@ pub(super) async fn show(scheme: Option<Extension<Scheme>>, headers: HeaderMap) 
     ([(CONTENT_TYPE, HeaderValue::from_static(kind))], page).into_response()
 }
 
-/// A path that nothing is at.
-pub(super) async fn nothing(uri: Uri, headers: HeaderMap) -> Problem {
+/// Returns the error for an unmatched path, with a hint if the request looks like gRPC.
+pub(super) async fn nothing/*=>not_found*/(uri: Uri, headers: HeaderMap) -> Problem {
     let kind = header(&headers, CONTENT_TYPE.as_str());
     if kind.starts_with("application/grpc-web") {
         return Problem::of_http(
@@ -38,8 +38,8 @@ pub(super) async fn nothing(uri: Uri, headers: HeaderMap) -> Problem {
     )
 }
 
-/// A path that takes other methods: the header `Allow` has them.
-pub(super) async fn other_method(method: Method, uri: Uri) -> Response {
+/// Handles a method that the path does not support. The router adds the `Allow` header.
+pub(super) async fn other_method/*=>method_not_allowed*/(method: Method, uri: Uri) -> Response {
     if method == Method::OPTIONS {
         return StatusCode::NO_CONTENT.into_response();
     }
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_for_nothing_are_told_what_would_be_right() {
+    async fn unmatched_requests_get_a_hint() {
         let cases = [
             ("", 404, "GET /"),
             ("application/grpc", 505, "needs HTTP/2"),

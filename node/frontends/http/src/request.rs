@@ -13,7 +13,7 @@ use weft_cluster::caller::Caller;
 use weft_cluster::registry::names::{namespace_or_default, shown};
 use weft_proto::v1::ErrorCode;
 
-/// The parts of a request that handlers look at.
+/// The parts of a request that handlers use.
 pub(super) struct RequestContext {
     pub(super) caller: Caller,
     pub(super) headers: HeaderMap,
@@ -39,8 +39,8 @@ impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
 }
 
 impl RequestContext {
-    /// Refuses parameters that are none of these: one that is misspelt would do nothing.
-    pub(super) fn takes(&self, names: &[&str]) -> Result<(), Problem> {
+    /// Rejects query parameters that are not in `names`, so that a typo is not silently ignored.
+    pub(super) fn takes/*=>check_parameters*/(&self, names: &[&str]) -> Result<(), Problem> {
         match self.query.keys().find(|name| !names.contains(&name.as_str())) {
             None => Ok(()),
             Some(name) => {
@@ -49,12 +49,12 @@ impl RequestContext {
         }
     }
 
-    /// A parameter of the query.
+    /// Returns a query parameter.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.query.get(name).map(String::as_str)
     }
 
-    /// A parameter that is a time, as `30s` or `500ms`; at most `max`.
+    /// Parses a query parameter as a duration, such as `30s` or `500ms`, of at most `max`.
     pub(super) fn duration(&self, name: &str, max: Duration) -> Result<Option<Duration>, Problem> {
         let Some(text) = self.get(name) else { return Ok(None) };
         let read = if text == "0" { Ok(Duration::ZERO) } else { humantime::parse_duration(text) };
@@ -67,7 +67,7 @@ impl RequestContext {
         }
     }
 
-    /// A parameter that is a whole number within `range`.
+    /// Parses a query parameter as an integer within `range`.
     pub(super) fn number(&self, name: &str, range: std::ops::RangeInclusive<u32>) -> Result<Option<u32>, Problem> {
         let Some(text) = self.get(name) else { return Ok(None) };
         let number = text.parse().ok().filter(|number| range.contains(number));
@@ -75,12 +75,12 @@ impl RequestContext {
         number.map(Some).ok_or_else(wrong)
     }
 
-    /// A header, if it is text.
+    /// Returns a header, or an empty string if it is absent or not ASCII.
     pub(super) fn header(&self, name: HeaderName) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
-    /// Refuses a body that is packed.
+    /// Rejects a body with a content encoding, such as gzip.
     pub(super) fn check_encoding(&self) -> Result<(), Problem> {
         match self.header(CONTENT_ENCODING) {
             "" | "identity" => Ok(()),
@@ -94,24 +94,24 @@ impl RequestContext {
         }
     }
 
-    /// The topic that the path names, in the namespace that the query does.
+    /// Returns the topic named in the path, in the namespace from the query.
     pub(super) fn topic(&self) -> QualifiedName {
         let namespace = namespace_or_default(self.get("namespace").unwrap_or_default()).to_owned();
         QualifiedName { namespace, name: self.named("topic") }
     }
 
-    /// The group of the topic that the path names.
+    /// Returns the consumer group named in the path.
     pub(super) fn group(&self) -> GroupName {
         GroupName { topic: self.topic(), name: self.named("group") }
     }
 
-    /// A part of the path.
-    pub(super) fn named(&self, what: &str) -> String {
-        self.path.get(what).cloned().unwrap_or_default()
+    /// Returns a path parameter, or an empty string.
+    pub(super) fn named/*=>path_parameter*/(&self, name: &str) -> String {
+        self.path.get(name).cloned().unwrap_or_default()
     }
 }
 
-/// What the request says cannot be read.
+/// Returns an `INVALID_ARGUMENT` problem.
 pub(super) fn invalid(message: impl Into<String>) -> Problem {
     error(ErrorCode::InvalidArgument, message).into()
 }

@@ -20,12 +20,13 @@ use super::invoke::{Beside, invoke};
 use super::response::Form;
 use super::{Node, check_json};
 
-/// How long a service may take to describe itself.
+/// The timeout for fetching a service's descriptors.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The metadata that names the namespace of a call.
 const NAMESPACE: &str = "weft-namespace";
 
-/// Calls a method with the body's message, or, where it takes a stream, with each value of the body.
+/// Calls a method with the body as its request. For a client-streaming method, each JSON value in the body is one
+/// message.
 pub(crate) async fn call(
     State(node): State<Node>,
     Path((service, method)): Path<(String, String)>,
@@ -34,53 +35,53 @@ pub(crate) async fn call(
     answer(&node, &service, &method, request).await.unwrap_or_else(Refusal::into_response)
 }
 
-async fn answer(node: &Node, service: &str, method: &str, request: Request) -> Result<Response, Refusal> {
-    let mut beside = Beside::of(&request);
+async fn answer/*=>call_method*/(node: &Node, service: &str, method: &str, request: Request) -> Result<Response, Refusal> {
+    let mut call_context = Beside::of(&request);
     let form = Form::of(request.headers());
     let (head, body) = request.into_parts();
-    parameters(head.uri.query().unwrap_or_default(), &mut beside.headers)?;
+    parameters(head.uri.query().unwrap_or_default(), &mut call_context.headers)?;
     let body = node.read(body).await?;
     check_json(&head.headers, &body.bytes)?;
-    let method = find(&describe(node, service, &beside).await?, method)?;
+    let method = find(&describe(node, service, &call_context).await?, method)?;
     let messages = match method.is_client_streaming() {
         true => read_all(&method.input(), &body.bytes)?,
         false => vec![read(&method.input(), &body.bytes)?],
     };
-    let answers = invoke(node, &method, messages, beside).await?;
-    form.of_method(&method).write(node, answers).await
+    let responses = invoke(node, &method, messages, call_context).await?;
+    form.of_method(&method).write(node, responses).await
 }
 
-/// `timeout` and `namespace`, which may be headers as well.
-fn parameters(query: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
+/// Copies the query parameters `timeout` and `namespace` to the equivalent headers. Rejects any other parameter.
+fn parameters/*=>apply_parameters*/(query: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-        let wrong = |why: &str| Problem::from(error(ErrorCode::InvalidArgument, format!("{name}: {value:?} {why}")));
+        let invalid = |why: &str| Problem::from(error(ErrorCode::InvalidArgument, format!("{name}: {value:?} {why}")));
         match &*name {
             "timeout" => {
                 let left = humantime::parse_duration(&value)
-                    .map_err(|_| wrong("is not a duration: use a value such as 5s or 250ms"))?;
+                    .map_err(|_| invalid("is not a duration: use a value such as 5s or 250ms"))?;
                 headers.insert(timeout::NAME, timeout::write(left));
             }
             "namespace" => {
-                let namespace = HeaderValue::try_from(&*value).map_err(|_| wrong("is not a valid name"))?;
+                let namespace = HeaderValue::try_from(&*value).map_err(|_| invalid("is not a valid name"))?;
                 headers.insert(NAMESPACE, namespace);
             }
-            _ => return Err(wrong("is given for an unknown parameter: use timeout or namespace")),
+            _ => return Err(invalid("is given for an unknown parameter: use timeout or namespace")),
         }
     }
     Ok(())
 }
 
-async fn describe(node: &Node, service: &str, beside: &Beside) -> Result<ServiceDescriptor, Problem> {
-    let namespace = beside.headers.get(NAMESPACE).and_then(|name| name.to_str().ok()).unwrap_or_default();
-    let mut headers = beside.headers.clone();
-    // The call's own: it says nothing of how long descriptors may take.
+async fn describe(node: &Node, service: &str, call_context: &Beside) -> Result<ServiceDescriptor, Problem> {
+    let namespace = call_context.headers.get(NAMESPACE).and_then(|name| name.to_str().ok()).unwrap_or_default();
+    let mut headers = call_context.headers.clone();
+    // The call's timeout does not apply to fetching descriptors.
     headers.remove(timeout::NAME);
     let metadata = MetadataMap::from_headers(headers);
-    // Its instances are asked for whoever makes the call.
-    let caller = beside.caller();
-    let asks = caller.clone();
+    // The reflection requests are authorized as the caller of the call.
+    let caller = call_context.caller();
+    let query_caller = caller.clone();
     let grpc = GrpcChannel::new(node.grpc.clone().map_request(move |mut request: http::Request<Body>| {
-        request.extensions_mut().insert(asks.clone());
+        request.extensions_mut().insert(query_caller.clone());
         request
     }));
     let described = node.described.service(&caller, grpc, namespace, service, &metadata);

@@ -10,15 +10,15 @@ use weft_api::{DOMAIN, Problem, error, from_status};
 use weft_proto::v1::ErrorCode;
 use weft_transcode::Fault;
 
-/// What was refused, or has failed.
-pub(super) enum Refusal {
+/// The failure of a JSON request.
+pub(super) enum Refusal/*=>JsonApiError*/ {
     /// An error from Weft.
     Problem(Problem),
     /// A gRPC status from a user's service.
     Service(Status),
 }
 
-/// A gRPC status, its name, and the HTTP status that says it.
+/// Each gRPC status code, with its name and the equivalent HTTP status.
 ///
 /// Source: google/rpc/code.proto.
 const CODES: [(Code, &str, u16); 16] = [
@@ -41,7 +41,7 @@ const CODES: [(Code, &str, u16); 16] = [
 ];
 
 impl Refusal {
-    /// Its body.
+    /// Returns the problem details.
     pub(super) fn json(&self) -> Value {
         match self {
             Refusal::Problem(problem) => problem.json(),
@@ -98,11 +98,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_services_status_is_told_from_wefts_own() {
-        let theirs = Refusal::from(Status::not_found("no such cart"));
-        let said = theirs.json();
-        assert_eq!((&said["code"], &said["detail"]), (&json!("NOT_FOUND"), &json!("no such cart")));
-        assert_eq!(theirs.into_response().status(), 404);
+    fn distinguishes_service_status_from_weft_error() {
+        let from_service = Refusal::from(Status::not_found("no such cart"));
+        let body = from_service.json();
+        assert_eq!((&body["code"], &body["detail"]), (&json!("NOT_FOUND"), &json!("no such cart")));
+        assert_eq!(from_service.into_response().status(), 404);
         let own = weft_api::status(error(ErrorCode::UnknownTopic, "there is no topic"));
         assert_eq!(Refusal::from(own).json()["code"], "UNKNOWN_TOPIC");
     }

@@ -12,17 +12,18 @@ use weft_net::http2::headers::OF_CONNECTION;
 use super::Node;
 use super::errors::Refusal;
 
-/// What the content type of such a request begins with.
+/// The prefix of a gRPC-Web request's content type.
 const GRPC_WEB: &[u8] = b"application/grpc-web";
 
 /// Whether a request is gRPC-Web.
-pub(super) fn is_for_it(headers: &HeaderMap) -> bool {
+pub(super) fn is_for_it/*=>is_grpc_web*/(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
     kind.get(..GRPC_WEB.len()).is_some_and(|start| start.eq_ignore_ascii_case(GRPC_WEB))
 }
 
-/// Answers one, to Weft's own services or to users'. Its body is read whole, since browsers send one message.
-pub(super) async fn answer(node: &Node, request: Request) -> Response {
+/// Serves a gRPC-Web request for a built-in or a user's service. The body is buffered, since browsers send only one
+/// message.
+pub(super) async fn answer/*=>handle*/(node: &Node, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     OF_CONNECTION.iter().for_each(|name| drop(head.headers.remove(name)));
     head.version = Version::HTTP_2;

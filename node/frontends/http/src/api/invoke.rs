@@ -14,8 +14,8 @@ use weft_net::http2::headers::OF_CONNECTION;
 
 use super::Node;
 
-/// Headers that are for this node: metadata has all others but those of the connection.
-const OF_NODE: [HeaderName; 9] = [
+/// Headers that apply to the HTTP request itself. All others, except hop-by-hop headers, become gRPC metadata.
+const OF_NODE/*=>HTTP_ONLY_HEADERS*/: [HeaderName; 9] = [
     header::ACCEPT,
     header::ACCEPT_ENCODING,
     header::CONTENT_ENCODING,
@@ -27,16 +27,16 @@ const OF_NODE: [HeaderName; 9] = [
     header::REFERER,
 ];
 
-/// What goes with a call.
-pub(super) struct Beside {
-    /// The request's headers, as far as they are metadata.
+/// The metadata and caller that an HTTP request passes to its gRPC call.
+pub(super) struct Beside/*=>CallContext*/ {
+    /// The request headers that become metadata.
     pub(super) headers: HeaderMap,
-    /// Who asks is among them.
+    /// Holds the `Caller`, if the request has one.
     extensions: Extensions,
 }
 
 impl Beside {
-    pub(super) fn of(request: &Request) -> Beside {
+    pub(super) fn of/*=>from_request*/(request: &Request) -> Beside {
         let passes = |name: &HeaderName| !OF_NODE.contains(name) && !OF_CONNECTION.contains(name);
         let headers = request.headers().iter().filter(|(name, _)| passes(name));
         let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -47,21 +47,21 @@ impl Beside {
         Beside { headers, extensions }
     }
 
-    /// Who asks.
+    /// Returns the caller, which is anonymous by default.
     pub(super) fn caller(&self) -> Caller {
         self.extensions.get().cloned().unwrap_or_else(Caller::anonymous)
     }
 }
 
-/// Calls `method` with these messages.
+/// Calls `method` with `messages`, and returns the stream of responses.
 ///
 /// # Errors
-/// The status that came in place of an answer.
+/// Returns the call's status if it fails before sending a response.
 pub(super) async fn invoke(
     node: &Node,
     method: &MethodDescriptor,
     messages: Vec<DynamicMessage>,
-    beside: Beside,
+    context: Beside,
 ) -> Result<Streaming<DynamicMessage>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(format!("invalid path: {error}")))?;
@@ -70,7 +70,7 @@ pub(super) async fn invoke(
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);
     client.ready().await?;
-    let metadata = MetadataMap::from_headers(beside.headers);
-    let request = tonic::Request::from_parts(metadata, beside.extensions, stream::iter(messages));
+    let metadata = MetadataMap::from_headers(context.headers);
+    let request = tonic::Request::from_parts(metadata, context.extensions, stream::iter(messages));
     Ok(client.streaming(request, path, DynamicCodec::new(method)).await?.into_inner())
 }

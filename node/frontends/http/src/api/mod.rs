@@ -48,8 +48,8 @@ pub(super) async fn openapi() -> Response {
     ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], DOCUMENT.as_str()).into_response()
 }
 
-/// What no other route takes: gRPC-Web, a path of the table, or nothing.
-pub(super) async fn other(State(node): State<Node>, request: Request) -> Response {
+/// The fallback handler: serves gRPC-Web and the paths of the route table, and otherwise returns 404 or 405.
+pub(super) async fn other/*=>fallback*/(State(node): State<Node>, request: Request) -> Response {
     if grpc_web::is_for_it(request.headers()) {
         return grpc_web::answer(&node, request).await;
     }
@@ -63,8 +63,8 @@ pub(super) async fn other(State(node): State<Node>, request: Request) -> Respons
         }
         Err(Missing::Method(allowed)) => return not_allowed(&request, &allowed),
     };
-    let answer = response::to(&node, &found, request).await.unwrap_or_else(Refusal::into_response);
-    if head { answer.map(|_| axum::body::Body::empty()) } else { answer }
+    let response = response::to(&node, &found, request).await.unwrap_or_else(Refusal::into_response);
+    if head { response.map(|_| axum::body::Body::empty()) } else { response }
 }
 
 fn not_allowed(request: &Request, allowed: &[&str]) -> Response {
@@ -77,8 +77,10 @@ fn not_allowed(request: &Request, allowed: &[&str]) -> Response {
     response
 }
 
-/// A body that is there must say that it is JSON. A browser asks before it sends such a one to another site, and a form that
-/// pretends to be one does not.
+/// Checks that a non-empty body has a JSON content type and is within the limit on values.
+///
+/// Requiring the content type prevents cross-site request forgery: browsers send it cross-origin only after a
+/// preflight, and an HTML form cannot set it.
 fn check_json(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let media = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();

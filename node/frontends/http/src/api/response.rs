@@ -18,22 +18,22 @@ use super::errors::Refusal;
 use super::invoke::{Beside, invoke};
 use super::{Node, check_json};
 
-/// Answers a request of the table.
-pub(super) async fn to(node: &Node, found: &Found<'_>, request: Request) -> Result<Response, Refusal> {
-    let beside = Beside::of(&request);
+/// Serves a request that matches the route table.
+pub(super) async fn to/*=>handle_route*/(node: &Node, found: &Found<'_>, request: Request) -> Result<Response, Refusal> {
+    let context = Beside::of(&request);
     let form = Form::of(request.headers());
     let (head, body) = request.into_parts();
     let body = node.read(body).await?;
     check_json(&head.headers, &body.bytes)?;
     let message = found.message(head.uri.query().unwrap_or_default(), &body.bytes)?;
     let method = &found.operation.rpc;
-    let answers = invoke(node, method, vec![message], beside).await?;
-    form.of_method(method).write(node, answers).await
+    let responses = invoke(node, method, vec![message], context).await?;
+    form.of_method(method).write(node, responses).await
 }
 
-/// How answers are written.
+/// The format in which a call's responses are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum Form/*=>ResponseFormat*/ {
     /// One object.
     Object,
     /// All responses in one list, after the stream has ended.
@@ -43,34 +43,34 @@ pub(super) enum Form {
 }
 
 impl Form {
-    /// What a client accepts of a stream of answers: events, unless it names JSON alone.
-    pub(super) fn of(headers: &HeaderMap) -> Form {
+    /// Selects the format for a response stream: server-sent events, unless the client accepts only JSON.
+    pub(super) fn of/*=>from_accept*/(headers: &HeaderMap) -> Form {
         let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         let names = |kind| accept.contains(kind);
         let list = names("application/json") && !names("text/event-stream") && !names("*/*");
         if list { Form::List } else { Form::Events }
     }
 
-    /// That of a method's answers: where there is one, it is an object.
-    pub(super) fn of_method(self, method: &MethodDescriptor) -> Form {
+    /// Returns `self` for a server-streaming method, and `Object` for any other.
+    pub(super) fn of_method/*=>for_method*/(self, method: &MethodDescriptor) -> Form {
         if method.is_server_streaming() { self } else { Form::Object }
     }
 
-    /// Writes what comes.
+    /// Writes `responses` in this format.
     ///
     /// # Errors
-    /// The status of a call that has failed before there was anything to say.
-    pub(super) async fn write(self, node: &Node, mut answers: Streaming<DynamicMessage>) -> Result<Response, Refusal> {
+    /// Fails if the call fails, except with `Events`, which reports failures within the stream.
+    pub(super) async fn write(self, node: &Node, mut responses: Streaming<DynamicMessage>) -> Result<Response, Refusal> {
         match self {
             Form::Object => {
-                let message = answers.message().await?;
+                let message = responses.message().await?;
                 let message = message.ok_or_else(|| Status::internal("the call succeeded but returned no response"))?;
-                // What follows is the status: it may say that the answer does not count.
-                answers.message().await?;
+                // Read the trailers too, because the call can still fail after its response.
+                responses.message().await?;
                 Ok(json(write(&message)?))
             }
-            Form::List => list(answers, node.body_bytes_max).await.map(json),
-            Form::Events => Ok(Sse::new(events(answers)).keep_alive(KeepAlive::default()).into_response()),
+            Form::List => list(responses, node.body_bytes_max).await.map(json),
+            Form::Events => Ok(Sse::new(events(responses)).keep_alive(KeepAlive::default()).into_response()),
         }
     }
 }
@@ -79,9 +79,9 @@ fn json(body: Vec<u8>) -> Response {
     ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], body).into_response()
 }
 
-async fn list(mut answers: Streaming<DynamicMessage>, bytes_max: u64) -> Result<Vec<u8>, Refusal> {
+async fn list(mut responses: Streaming<DynamicMessage>, bytes_max: u64) -> Result<Vec<u8>, Refusal> {
     let mut list = vec![b'['];
-    while let Some(message) = answers.message().await? {
+    while let Some(message) = responses.message().await? {
         if list.len() > 1 {
             list.push(b',');
         }
@@ -97,13 +97,14 @@ async fn list(mut answers: Streaming<DynamicMessage>, bytes_max: u64) -> Result<
     Ok(list)
 }
 
-/// Each answer as an event, then `end`, or `error` with problem details: a client that sees neither has lost the connection.
-fn events(answers: Streaming<DynamicMessage>) -> impl Stream<Item = Result<Event, Infallible>> {
-    stream::unfold(Some(answers), |answers| async {
-        let mut answers = answers?;
-        let event = match answers.message().await {
+/// Streams one event per response, then `end`, or `error` with problem details. A client that sees neither has lost the
+/// connection.
+fn events(responses: Streaming<DynamicMessage>) -> impl Stream<Item = Result<Event, Infallible>> {
+    stream::unfold(Some(responses), |responses| async {
+        let mut responses = responses?;
+        let event = match responses.message().await {
             Ok(Some(message)) => match write(&message) {
-                Ok(json) => return Some((Ok(event(&json)), Some(answers))),
+                Ok(json) => return Some((Ok(event(&json)), Some(responses))),
                 Err(fault) => failed(&fault.into()),
             },
             Ok(None) => Event::default().event("end").data("{}"),
@@ -117,6 +118,6 @@ fn event(json: &[u8]) -> Event {
     Event::default().data(String::from_utf8_lossy(json))
 }
 
-fn failed(refusal: &Refusal) -> Event {
-    Event::default().event("error").data(refusal.json().to_string())
+fn failed/*=>error_event*/(failure: &Refusal) -> Event {
+    Event::default().event("error").data(failure.json().to_string())
 }

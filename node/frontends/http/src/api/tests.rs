@@ -1,4 +1,4 @@
-//! What the document says, and what is checked before a request becomes a call.
+//! Tests of the OpenAPI document and of request validation.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ fn the_document_has_all_routes_and_no_others() {
     let document: Value = serde_json::from_str(&DOCUMENT).expect("JSON");
     assert_eq!(document["info"]["version"], VERSION);
     let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
-    // Routes of the frontend's own stand where the routers are made.
+    // The frontend's own routes are found by scanning the source files that build the routers.
     let router = concat!(include_str!("../lib.rs"), include_str!("../events/mod.rs"), include_str!("../files/mod.rs"));
     let own = router.split(".route(\"").skip(1).filter_map(|rest| rest.split('"').next());
     let own = own.filter(|path| path.starts_with("/v1/"));
@@ -21,7 +21,7 @@ fn the_document_has_all_routes_and_no_others() {
 }
 
 #[test]
-fn a_body_says_that_it_is_json() {
+fn body_requires_json_content_type() {
     let check = |kind: &str, body: &[u8]| {
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::try_from(kind).expect("a header"))]);
         check_json(&headers, body).map_err(|problem| problem.status().as_u16())
@@ -33,7 +33,7 @@ fn a_body_says_that_it_is_json() {
 }
 
 #[test]
-fn a_stream_is_a_list_only_for_those_who_take_nothing_else() {
+fn stream_is_a_list_only_if_client_accepts_only_json() {
     let form = |accept| Form::of(&HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]));
     assert_eq!(form("application/json"), Form::List);
     for events in ["*/*", "text/event-stream", "application/json, text/event-stream", ""] {

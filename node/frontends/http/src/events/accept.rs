@@ -12,34 +12,34 @@ use super::Events;
 use super::observe::SERVER_SENT;
 use crate::request::{RequestContext, invalid};
 
-/// What the header names for the answer itself.
-const ANSWERS: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+json"];
+/// Media types in `Accept` that describe the response itself, not the events' data.
+const ANSWERS/*=>RESPONSE_TYPES*/: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+json"];
 
-/// What a client accepts.
+/// The format in which a client wants event data.
 #[derive(Default)]
-pub(super) struct Accepted {
-    /// `None`: the client has not said.
+pub(super) struct Accepted/*=>DataFormat*/ {
+    /// `None` if the client did not specify a format.
     accept: Option<Accept>,
     /// `accept` as the client wrote it.
     text: String,
-    /// Whose events they are. The newest schema counts, also where that is younger than the subscription.
+    /// The events' topic. Conversion uses its latest schema, even one that was set after the subscription began.
     topic: Option<(SessionManager, QualifiedName)>,
-    /// The group that it consumes for.
+    /// The client's consumer group, whose `accept` setting is the default.
     group: Option<String>,
 }
 
 impl Accepted {
-    /// What the query says, or else the header.
-    pub(super) fn of(node: &Events, asked: &RequestContext) -> Result<Accepted, Problem> {
-        let wanted = asked.get("accept").map_or_else(|| of_data(asked.header(ACCEPT)), str::to_owned);
+    /// Reads the format from the `accept` parameter, or else from the `Accept` header.
+    pub(super) fn of/*=>from_request*/(node: &Events, context: &RequestContext) -> Result<Accepted, Problem> {
+        let wanted = context.get("accept").map_or_else(|| of_data(context.header(ACCEPT)), str::to_owned);
         let accept = (!wanted.is_empty()).then(|| Accept::parse(&wanted)).transpose();
-        let accept = accept.map_err(|wrong| invalid(format!("accept: {wrong}")))?;
-        Ok(Accepted { accept, text: wanted, topic: Some((node.sessions.clone(), asked.topic())), group: None })
+        let accept = accept.map_err(|error| invalid(format!("accept: {error}")))?;
+        Ok(Accepted { accept, text: wanted, topic: Some((node.sessions.clone(), context.topic())), group: None })
     }
 
-    /// The same for a consumer of a group.
-    pub(super) fn of_consumer(node: &Events, asked: &RequestContext) -> Result<Accepted, Problem> {
-        Ok(Accepted { group: Some(asked.group().name), ..Accepted::of(node, asked)? })
+    /// Like `from_request`, but falls back to the consumer group's setting.
+    pub(super) fn of_consumer/*=>for_consumer*/(node: &Events, context: &RequestContext) -> Result<Accepted, Problem> {
+        Ok(Accepted { group: Some(context.group().name), ..Accepted::of(node, context)? })
     }
 
     /// Returns the accepted formats as the client wrote them, or an empty string.
@@ -47,8 +47,8 @@ impl Accepted {
         &self.text
     }
 
-    /// An event with its data in that format, or as it was and with the reason.
-    pub(super) fn write(&self, event: Event) -> Event {
+    /// Converts an event's data to this format. If that fails, the data is unchanged and the event records the reason.
+    pub(super) fn write/*=>convert*/(&self, event: Event) -> Event {
         let Some((sessions, topic)) = &self.topic else { return event };
         let of_group =
             self.group.as_ref().filter(|_| self.accept.is_none()).and_then(|group| sessions.accept_of(topic, group));
@@ -56,16 +56,17 @@ impl Accepted {
     }
 }
 
-/// What the header `Accept` says of data. Nothing if there is a `*` in it: browsers and libraries send that unasked.
-fn of_data(header: &str) -> String {
+/// Returns the media types of an `Accept` header that apply to event data. A header with a `*` is ignored, because
+/// browsers and libraries send those by default.
+fn of_data/*=>data_types*/(header: &str) -> String {
     if header.contains('*') {
         return String::new();
     }
-    let is_answer = |part: &str| {
+    let is_response_type = |part: &str| {
         let name = part.split(';').next().unwrap_or_default().trim();
-        ANSWERS.iter().any(|answer| answer.eq_ignore_ascii_case(name))
+        ANSWERS.iter().any(|media_type| media_type.eq_ignore_ascii_case(name))
     };
-    header.split(',').filter(|part| !is_answer(part)).collect::<Vec<_>>().join(",")
+    header.split(',').filter(|part| !is_response_type(part)).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_chooses_a_format_only_where_somebody_has() {
+    fn accept_header_selects_format_only_if_explicit() {
         let cases = [
             ("", ""),
             ("*/*", ""),

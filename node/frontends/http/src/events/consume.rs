@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -26,29 +26,29 @@ use crate::body::{counted, without_bom};
 use crate::cors::check_get;
 use crate::request::{RequestContext, invalid};
 
-/// Events of an answer where the client names no number, and at most.
+/// The default and maximum number of events per response.
 const EVENTS_DEFAULT: u32 = 1;
 const EVENTS_MAX: u32 = 1_000;
-/// How long events are waited for where the client does not say, and at most.
+/// The default and maximum time to wait for events.
 const WAIT_DEFAULT: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Bytes of a nack's reason that are passed on. Each shard gets a copy, and stores no more than this.
 const REASON_BYTES_MAX: usize = 1_024;
 
-/// The next events of a group, each with its token. None if there are none within `wait`.
-pub(super) async fn next(With(node): With<Events>, method: Method, asked: RequestContext) -> Result<Response, Problem> {
+/// Returns the group's next events, each with its token. The list is empty if none arrive within `wait`.
+pub(super) async fn next(State(node): State<Events>, method: Method, context: RequestContext) -> Result<Response, Problem> {
     if method == Method::GET {
-        check_get(&asked.headers)?;
+        check_get(&context.headers)?;
     }
-    asked.takes(&["accept", "filter", "max", "namespace", "start", "wait"])?;
-    let accepted = Accepted::of_consumer(&node, &asked)?;
-    let max = asked.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
-    let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
-    let polled = node.consumers.poll(&asked.caller, open(&asked)?, max, Instant::now() + wait).await?;
-    let group = asked.group();
+    context.takes(&["accept", "filter", "max", "namespace", "start", "wait"])?;
+    let accepted = Accepted::of_consumer(&node, &context)?;
+    let max = context.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
+    let wait = context.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
+    let polled = node.consumers.poll(&context.caller, open(&context)?, max, Instant::now() + wait).await?;
+    let group = context.group();
     let mut body = br#"{"events":["#.to_vec();
-    for (place, delivery) in polled.events.iter().enumerate() {
-        body.extend_from_slice(if place == 0 { b"{" } else { b",{" });
+    for (index, delivery) in polled.events.iter().enumerate() {
+        body.extend_from_slice(if index == 0 { b"{" } else { b",{" });
         write(&group, polled.topic, delivery, &accepted, &mut body)?;
         body.push(b'}');
     }
@@ -56,20 +56,20 @@ pub(super) async fn next(With(node): With<Events>, method: Method, asked: Reques
     Ok(json_bytes(counted(body, node.memory.grant())?))
 }
 
-/// The subscription that a request asks for, without credit.
-pub(super) fn open(asked: &RequestContext) -> Result<SubscribeOpen, Problem> {
-    let start = match asked.get("start") {
+/// Builds the subscription that a request specifies, without credit.
+pub(super) fn open(context: &RequestContext) -> Result<SubscribeOpen, Problem> {
+    let start = match context.get("start") {
         None | Some("earliest") => StartAt::Earliest,
         Some("latest") => StartAt::Now,
         Some(other) => return Err(invalid(format!("start is {}: use earliest or latest", shown(other)))),
     };
-    let GroupName { topic: QualifiedName { namespace, name: topic }, name: group } = asked.group();
+    let GroupName { topic: QualifiedName { namespace, name: topic }, name: group } = context.group();
     checks::name("group", &group)?;
-    let filter = asked.get("filter").unwrap_or_default().to_owned();
+    let filter = context.get("filter").unwrap_or_default().to_owned();
     Ok(SubscribeOpen { topic, namespace, group, start: start.into(), filter, ..SubscribeOpen::default() })
 }
 
-/// Writes a delivery's members of a JSON object: `token` and `event`. `topic`: the id of the group's.
+/// Writes a delivery as the JSON members `token` and `event`. `topic` is the ID of the group's topic.
 pub(super) fn write(
     group: &GroupName,
     topic: u32,
@@ -98,17 +98,17 @@ pub(super) fn write(
 pub(super) struct Ack {
     #[serde(deserialize_with = "bounded_tokens")]
     pub(super) tokens: Vec<String>,
-    /// What publishers that wait for the group are told.
+    /// The result for publishers that wait for this group with `ack=handled`.
     #[serde(default)]
     pub(super) result: String,
 }
 
-/// Acks events, and answers when that is committed.
-pub(super) async fn ack(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<StatusCode, Problem> {
+/// Acks events, and responds once the acks are committed.
+pub(super) async fn ack(State(node): State<Events>, context: RequestContext, body: Body) -> Result<StatusCode, Problem> {
     let Ack { tokens, result } = read(&node, body, r#"{"tokens": ["..."], "result": "..."}"#).await?;
     checks::ack_result(result.as_bytes())?;
     let result = Bytes::from(result);
-    settle(&node, &asked, &tokens, || SettleAction::Ack(result.clone())).await
+    settle(&node, &context, &tokens, || SettleAction::Ack(result.clone())).await
 }
 
 #[derive(Deserialize)]
@@ -116,18 +116,18 @@ pub(super) async fn ack(With(node): With<Events>, asked: RequestContext, body: B
 pub(super) struct Nack {
     #[serde(deserialize_with = "bounded_tokens")]
     pub(super) tokens: Vec<String>,
-    /// From then on they may be given out again; absent: after the group's backoff.
+    /// The minimum delay before redelivery. Defaults to the group's backoff.
     #[serde(default, with = "humantime_serde")]
     delay: Option<Duration>,
     #[serde(default)]
     reason: String,
-    /// They are not to be given out again.
+    /// Dead-letters the events instead of redelivering them.
     #[serde(default)]
     park: bool,
 }
 
 impl Nack {
-    /// For these of its events.
+    /// Builds the nack frame for `ranges`.
     pub(super) fn frame(&self, ranges: Vec<OffsetRange>) -> NackFrame {
         let delay_ms = self.delay.map_or(0, |delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
         let reason = self.reason[..self.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
@@ -135,15 +135,15 @@ impl Nack {
     }
 }
 
-/// Gives events back, or parks them.
-pub(super) async fn nack(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<StatusCode, Problem> {
+/// Nacks events, so that they are redelivered or dead-lettered.
+pub(super) async fn nack(State(node): State<Events>, context: RequestContext, body: Body) -> Result<StatusCode, Problem> {
     let form = r#"{"tokens": ["..."], "delay": "5s", "reason": "...", "park": false}"#;
     let nack = Arc::new(read::<Nack>(&node, body, form).await?);
     let frame = || {
         let nack = nack.clone();
         SettleAction::Tell(Box::new(move |ranges| Frame::Nack(nack.frame(ranges))))
     };
-    settle(&node, &asked, &nack.tokens, frame).await
+    settle(&node, &context, &nack.tokens, frame).await
 }
 
 #[derive(Deserialize)]
@@ -153,43 +153,43 @@ pub(super) struct Extend {
     pub(super) tokens: Vec<String>,
 }
 
-/// Begins the ack deadline of events anew.
-pub(super) async fn extend(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<StatusCode, Problem> {
+/// Restarts the ack deadline of events.
+pub(super) async fn extend(State(node): State<Events>, context: RequestContext, body: Body) -> Result<StatusCode, Problem> {
     let Extend { tokens } = read(&node, body, r#"{"tokens": ["..."]}"#).await?;
     let frame = || SettleAction::Tell(Box::new(|ranges| Frame::Extend(ExtendFrame { ranges })));
-    settle(&node, &asked, &tokens, frame).await
+    settle(&node, &context, &tokens, frame).await
 }
 
-/// The first refusal is the answer; what is not refused is settled all the same.
+/// Applies `action` to the events that `tokens` identify. Returns the first error, but still settles the other events.
 async fn settle(
     node: &Events,
-    asked: &RequestContext,
+    context: &RequestContext,
     tokens: &[String],
-    how: impl Fn() -> SettleAction,
+    action: impl Fn() -> SettleAction,
 ) -> Result<StatusCode, Problem> {
-    asked.takes(&["namespace"])?;
-    let of = asked.group();
+    context.takes(&["namespace"])?;
+    let target = context.group();
     let named = read_tokens(tokens)?;
     if named.is_empty() {
         return Err(invalid("the body contains no token: send the tokens of the events"));
     }
-    if let Some((other, _)) = named.keys().find(|(group, _)| *group != of) {
+    if let Some((other, _)) = named.keys().find(|(group, _)| *group != target) {
         let group = shown(&other.name);
         let topic = shown(&other.topic.name);
         return Err(invalid(format!("a token belongs to group {group} of topic {topic}: send it to that group")));
     }
-    let mut refused = Ok(StatusCode::NO_CONTENT);
-    for ((group, topic), places) in named {
-        let settled = node.consumers.settle(&asked.caller, &group, (topic, places), how()).await;
-        refused = refused.and(settled.map(|()| StatusCode::NO_CONTENT).map_err(Problem::from));
+    let mut outcome = Ok(StatusCode::NO_CONTENT);
+    for ((group, topic), positions) in named {
+        let settled = node.consumers.settle(&context.caller, &group, (topic, positions), action()).await;
+        outcome = outcome.and(settled.map(|()| StatusCode::NO_CONTENT).map_err(Problem::from));
     }
-    refused
+    outcome
 }
 
 async fn read<T: DeserializeOwned>(node: &Events, body: Body, form: &str) -> Result<T, Problem> {
     let body = node.read(body).await?;
     serde_json::from_slice(&without_bom(body.bytes.clone()))
-        .map_err(|wrong| invalid(format!("the body is not {form}: {wrong}")))
+        .map_err(|error| invalid(format!("the body is not {form}: {error}")))
 }
 
 /// Reads at most one token more than a request may have, which is enough to reject it. Holding all tokens of a large body would take

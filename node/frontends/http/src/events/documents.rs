@@ -18,7 +18,7 @@ use super::observe::Read;
 const TOTAL_BYTES_MAX: usize = 32 << 20;
 /// The size of one cache. It must span the distance between the fastest and the slowest observer to be of use to both.
 const CACHE_BYTES_MAX: usize = 4 << 20;
-/// What a cached document costs beside its text.
+/// The overhead of a cached document, in addition to its text.
 const ENTRY_BYTES: usize = 128;
 
 /// A node's caches, by topic and accepted format.
@@ -110,23 +110,23 @@ impl DocumentEncoder {
     pub(super) fn for_current_schema(&self) -> impl Fn(ObservedEvent) -> Result<Arc<Document>, Error> {
         let schema = self.sessions.schema_of(self.topic_id).map(|schema| schema.id());
         let is_shared = Arc::strong_count(&self.cache) > 1;
-        move |seen| {
+        move |observed| {
             if !is_shared {
-                return self.encode(seen);
+                return self.encode(observed);
             }
-            let key = (schema, seen.partition, seen.offset);
+            let key = (schema, observed.partition, observed.offset);
             if let Some(document) = self.cache.entries.lock().documents.get(&key) {
                 return Ok(document.clone());
             }
-            let document = self.encode(seen)?;
+            let document = self.encode(observed)?;
             self.cache.entries.lock().insert(key, &document, self.cache.bytes_max());
             Ok(document)
         }
     }
 
-    fn encode(&self, seen: ObservedEvent) -> Result<Arc<Document>, Error> {
+    fn encode(&self, observed: ObservedEvent) -> Result<Arc<Document>, Error> {
         let mut json = Vec::new();
-        cloudevents::write_json(&Read::of(seen, &self.accepted)?.delivered(&self.topic), &mut json);
+        cloudevents::write_json(&Read::of(observed, &self.accepted)?.delivered(&self.topic), &mut json);
         let is_multiline = json.contains(&b'\n') || json.contains(&b'\r');
         Ok(Arc::new(Document { json: json.into(), is_multiline }))
     }

@@ -1,6 +1,6 @@
 //! `GET /v1/topics/{topic}/keys/{key}`, and the headers that make a publish conditional. A key's entity tag is its offset.
 
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header::{
     CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, X_CONTENT_TYPE_OPTIONS,
@@ -16,7 +16,7 @@ use super::Events;
 use crate::request::{RequestContext, invalid};
 
 /// Returns a key's latest event as a CloudEvent in binary mode.
-pub(super) async fn get(With(node): With<Events>, context: RequestContext) -> Result<Response, Problem> {
+pub(super) async fn get(State(node): State<Events>, context: RequestContext) -> Result<Response, Problem> {
     context.takes(&["namespace"])?;
     let topic = context.topic();
     let key = context.named("key");
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_one_condition_and_rejects_what_it_cannot_enforce() {
+    fn parses_one_condition_and_rejects_unsupported_ones() {
         let read = |pairs: &[(&'static str, &'static str)]| {
             let mut headers = HeaderMap::new();
             for (name, value) in pairs {

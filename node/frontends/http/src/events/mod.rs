@@ -33,15 +33,15 @@ pub(super) use start::LAST_EVENT_ID;
 use super::body::{self, BufferedBody};
 use super::page;
 
-/// What the routes need. Cheap to clone.
+/// The state of the event routes. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Events {
+pub(super) struct Events/*=>EventsState*/ {
     pub(super) sessions: SessionManager,
     pub(super) consumers: SharedConsumers,
     pub(super) documents: Arc<documents::DocumentCaches>,
     pub(super) memory: MemoryBudget,
     pub(super) body_bytes_max: u64,
-    /// The node leaves.
+    /// Cancelled when the node shuts down.
     pub(super) stop: CancellationToken,
 }
 
@@ -51,9 +51,9 @@ impl Events {
     }
 }
 
-/// The routes of events.
+/// Returns the routes for events.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: Events) -> Router<S> {
-    // HEAD would be served as GET, and take events that nobody gets.
+    // axum would serve HEAD with the GET handler, which would consume events and discard them.
     let next = get(consume::next).post(consume::next).head(page::other_method);
     Router::new()
         .route("/v1/topics/{topic}/events", post(publish::publish).get(observe::observe))

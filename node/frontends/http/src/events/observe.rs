@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
@@ -26,75 +26,75 @@ use super::start::{self, LAST_EVENT_ID, PARAMETERS};
 use crate::body::{counted, reserve};
 use crate::request::RequestContext;
 
-/// Events of a page where the client names no number, and at most.
+/// The default and maximum number of events per page.
 const EVENTS_DEFAULT: u32 = 100;
 const EVENTS_MAX: u32 = 1_000;
 /// The longest that a client may wait for a page.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// How long a page takes at most that is to have what is there.
+/// The time limit for reading already stored events into a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A stream on which nothing comes has a comment so often: proxies end what is silent.
+/// An idle stream sends a comment at this interval, because proxies close silent connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// How long a client waits before it reconnects, at least.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
-/// Server-sent events that are written together, and their bytes; one event may exceed them.
+/// The limits on events that are written together. A single event may exceed the byte limit.
 pub(super) const SENT_EVENTS_MAX: usize = 100;
 pub(super) const SENT_BYTES_MAX: usize = 64 << 10;
-/// Estimate of what a server-sent event adds to the stored one.
+/// An estimate of the bytes that a server-sent event adds to the stored event.
 const ENVELOPE_BYTES: usize = 384;
 
 pub(super) const SERVER_SENT: &str = "text/event-stream";
 
-/// Answers in the form that the client accepts.
-pub(super) async fn observe(With(node): With<Events>, asked: RequestContext) -> Result<Response, Problem> {
-    let accepted = asked.header(ACCEPT).to_ascii_lowercase();
+/// Returns server-sent events or a page of events, depending on the `Accept` header.
+pub(super) async fn observe(State(node): State<Events>, context: RequestContext) -> Result<Response, Problem> {
+    let accepted = context.header(ACCEPT).to_ascii_lowercase();
     let accepts = |kinds: &[&str]| {
         let mut named = accepted.split(',').map(|part| part.split(';').next().unwrap_or_default().trim());
         named.any(|name| kinds.contains(&name))
     };
     if accepts(&[SERVER_SENT]) {
-        return stream(node, &asked).await.or_else(retry_later);
+        return stream(node, &context).await.or_else(retry_later);
     }
     if accepts(&[JSON_BATCH, "*/*", "application/*", ""]) {
-        return page(node, &asked, JSON_BATCH).await;
+        return page(node, &context, JSON_BATCH).await;
     }
     if accepts(&["application/json"]) {
-        return page(node, &asked, "application/json").await;
+        return page(node, &context, "application/json").await;
     }
     let message =
         format!("events are available as {JSON_BATCH}, application/json or {SERVER_SENT}: accept one of these");
     Err(Problem::of_http(StatusCode::NOT_ACCEPTABLE, message))
 }
 
-/// What there is, at most `limit` events; if there is none, what comes within `wait`.
-async fn page(node: Events, asked: &RequestContext, kind: &'static str) -> Result<Response, Problem> {
-    asked.takes(&[&PARAMETERS[..], &["limit", "wait"]].concat())?;
-    let accepted = Accepted::of(&node, asked)?;
-    let limit = asked.number("limit", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
-    let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or_default();
-    let open = start::open(asked, StartAt::Earliest)?;
+/// Returns up to `limit` stored events. If there are none, waits up to `wait` for new ones.
+async fn page(node: Events, context: &RequestContext, kind: &'static str) -> Result<Response, Problem> {
+    context.takes(&[&PARAMETERS[..], &["limit", "wait"]].concat())?;
+    let accepted = Accepted::of(&node, context)?;
+    let limit = context.number("limit", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
+    let wait = context.duration("wait", WAIT_MAX)?.unwrap_or_default();
+    let open = start::open(context, StartAt::Earliest)?;
     let until_end = SubscribeOpen { until_end: true, ..open.clone() };
-    let mut observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), until_end).await?;
-    let by = Instant::now() + PAGE_TIMEOUT;
+    let mut observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), until_end).await?;
+    let deadline = Instant::now() + PAGE_TIMEOUT;
     let mut events = Vec::new();
     let mut bytes = 0;
     let mut grant = node.memory.grant();
-    let is_over = |observer: &PolledObserver| observer.is_over() || Instant::now() >= by || node.stop.is_cancelled();
+    let is_over = |observer: &PolledObserver| observer.is_over() || Instant::now() >= deadline || node.stop.is_cancelled();
     while events.len() < limit && bytes < ANSWER_BYTES_MAX && !is_over(&observer) {
-        let more = observer.read(limit - events.len(), ANSWER_BYTES_MAX - bytes, by, &node.stop).await?;
-        bytes += more.iter().map(|seen| seen.record.len()).sum::<usize>();
+        let more = observer.read(limit - events.len(), ANSWER_BYTES_MAX - bytes, deadline, &node.stop).await?;
+        bytes += more.iter().map(|observed| observed.record.len()).sum::<usize>();
         reserve(&mut grant, bytes)?;
         events.extend(more);
     }
     if events.is_empty() && !wait.is_zero() {
         let offsets = observer.offsets().clone();
         let open = SubscribeOpen { start: StartAt::Offset.into(), offset: 0, partition: None, offsets, ..open };
-        observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+        observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), open).await?;
         events = observer.read(limit, ANSWER_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
     }
-    let topic = asked.topic();
+    let topic = context.topic();
     let mut body = Vec::new();
-    let events = events.into_iter().map(|seen| Read::of(seen, &accepted)).collect::<Result<Vec<_>, _>>()?;
+    let events = events.into_iter().map(|observed| Read::of(observed, &accepted)).collect::<Result<Vec<_>, _>>()?;
     cloudevents::write_batch(events.iter().map(|read| read.delivered(&topic)), &mut body);
     let mut headers = HeaderMap::from_iter([
         (CONTENT_TYPE, HeaderValue::from_static(kind)),
@@ -106,16 +106,16 @@ async fn page(node: Events, asked: &RequestContext, kind: &'static str) -> Resul
     Ok((headers, counted(body, grant)?).into_response())
 }
 
-/// Server-sent events, without end.
-async fn stream(node: Events, asked: &RequestContext) -> Result<Response, Problem> {
-    asked.takes(&PARAMETERS)?;
-    let accepted = Accepted::of(&node, asked)?;
-    let open = start::open(asked, StartAt::Now)?;
-    let observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+/// Streams server-sent events until the client disconnects, the subscription fails or the node shuts down.
+async fn stream(node: Events, context: &RequestContext) -> Result<Response, Problem> {
+    context.takes(&PARAMETERS)?;
+    let accepted = Accepted::of(&node, context)?;
+    let open = start::open(context, StartAt::Now)?;
+    let observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), open).await?;
     let grant = node.memory.grant();
-    let encoder = DocumentEncoder::new(&node, asked.topic(), observer.topic_id(), accepted);
+    let encoder = DocumentEncoder::new(&node, context.topic(), observer.topic_id(), accepted);
     let sent = Sent { encoder, observer, grant, stop: node.stop, phase: Phase::Opening };
-    // It is read as fast as the client takes it, and what is not read waits in its session, under the session's limits.
+    // The client's reading drives the stream. Unread events wait in the session, under its limits.
     let body = futures::stream::unfold(sent, |mut sent| async move {
         let bytes = sent.next().await?;
         Some((Ok::<_, Infallible>(bytes), sent))
@@ -145,10 +145,10 @@ fn event_stream(body: Body) -> Response {
 }
 
 /// A stream of server-sent events.
-struct Sent {
+struct Sent/*=>SseStream*/ {
     encoder: DocumentEncoder,
     observer: PolledObserver,
-    /// What waits for the client.
+    /// Memory reserved for data that the client has not yet read.
     grant: MemoryGrant,
     stop: CancellationToken,
     phase: Phase,
@@ -158,29 +158,30 @@ struct Sent {
 enum Phase {
     Opening,
     Open,
-    Over,
+    Over/*=>Finished*/,
 }
 
 impl Sent {
-    /// What is written next; `None` at the end.
+    /// Returns the next chunk of the response, or `None` at its end.
     async fn next(&mut self) -> Option<Bytes> {
         match self.phase {
             Phase::Opening => {
                 self.phase = Phase::Open;
-                // An id without data is no event: a client that comes back before the first one goes on here all the same.
+                // An ID without data dispatches no event, but lets a client that reconnects before the first event
+                // resume from here.
                 let cursor = start::write(self.observer.offsets());
                 return Some(format!("retry: {}\nid: {cursor}\n\n", RECONNECT_TIME.as_millis()).into());
             }
             Phase::Over => return None,
             Phase::Open => {}
         }
-        // With many subscribers one event is much work: others have their turn between them.
+        // One event can wake many subscribers, so let other tasks run between them.
         tokio::task::yield_now().await;
         let before = self.observer.offsets().clone();
-        let by = Instant::now() + KEEP_ALIVE;
-        let read = self.observer.read(SENT_EVENTS_MAX, SENT_BYTES_MAX, by, &self.stop).await;
-        match read.map_err(Problem::from).and_then(|seen| self.write(seen, before)) {
-            // Clients come back, to another node.
+        let deadline = Instant::now() + KEEP_ALIVE;
+        let read = self.observer.read(SENT_EVENTS_MAX, SENT_BYTES_MAX, deadline, &self.stop).await;
+        match read.map_err(Problem::from).and_then(|observed| self.write(observed, before)) {
+            // End the stream, so that the client reconnects to another node.
             Ok(written) if written.is_empty() && self.stop.is_cancelled() => None,
             Ok(written) if written.is_empty() => Some(Bytes::from_static(b":\n\n")),
             Ok(written) => Some(written.into()),
@@ -191,16 +192,16 @@ impl Sent {
         }
     }
 
-    /// `offsets`: where the client was before these.
-    fn write(&mut self, seen: Vec<ObservedEvent>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
+    /// Encodes `observed` as server-sent events. `offsets` is the client's cursor before them.
+    fn write(&mut self, observed: Vec<ObservedEvent>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
         let encode = self.encoder.for_current_schema();
-        let mut out = Vec::with_capacity(seen.iter().map(|seen| seen.record.len() + ENVELOPE_BYTES).sum());
-        let mut ids = EventIds::new(offsets, seen.len());
-        for seen in seen {
-            if let Some(id) = ids.advance(seen.partition, seen.next) {
+        let mut out = Vec::with_capacity(observed.iter().map(|observed| observed.record.len() + ENVELOPE_BYTES).sum());
+        let mut ids = EventIds::new(offsets, observed.len());
+        for observed in observed {
+            if let Some(id) = ids.advance(observed.partition, observed.next) {
                 write_field(&mut out, "id: ", id.as_bytes());
             }
-            let document = encode(seen)?;
+            let document = encode(observed)?;
             if document.is_multiline {
                 let lines = document.json.split(|byte| matches!(byte, b'\n' | b'\r'));
                 lines.for_each(|line| write_field(&mut out, "data: ", line));
@@ -220,8 +221,8 @@ fn write_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.push(b'\n');
 }
 
-/// An event with its place.
-pub(super) struct Read {
+/// A decoded event and its position.
+pub(super) struct Read/*=>DecodedEvent*/ {
     partition: u32,
     offset: u64,
     epoch: u64,
@@ -229,8 +230,8 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) fn of(seen: ObservedEvent, accepted: &Accepted) -> Result<Read, weft_proto::v1::Error> {
-        let ObservedEvent { partition, offset, epoch, record, .. } = seen;
+    pub(super) fn of/*=>decode*/(observed: ObservedEvent, accepted: &Accepted) -> Result<Read, weft_proto::v1::Error> {
+        let ObservedEvent { partition, offset, epoch, record, .. } = observed;
         Ok(Read { partition, offset, epoch, event: accepted.write(event(record)?) })
     }
 

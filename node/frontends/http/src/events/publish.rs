@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -25,23 +25,23 @@ use crate::request::{RequestContext, invalid};
 /// The longest that a client may have its request wait.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
-/// Publishes what the body holds, and answers when it has the receipts.
-pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<Response, Problem> {
-    asked.takes(&["ack", "groups", "namespace", "timeout"])?;
-    let ack = ack(asked.get("ack"))?;
-    let timeout = asked.duration("timeout", TIMEOUT_MAX)?;
-    let groups = asked.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
-    let condition = keys::condition(&asked.headers)?;
-    asked.check_encoding()?;
+/// Publishes the events in the body, and responds with their receipts.
+pub(super) async fn publish(State(node): State<Events>, context: RequestContext, body: Body) -> Result<Response, Problem> {
+    context.takes(&["ack", "groups", "namespace", "timeout"])?;
+    let ack = ack(context.get("ack"))?;
+    let timeout = context.duration("timeout", TIMEOUT_MAX)?;
+    let groups = context.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
+    let condition = keys::condition(&context.headers)?;
+    context.check_encoding()?;
     let body = node.read(body).await?;
-    let media_type = asked.header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let media_type = context.header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let is_batch = media_type == JSON_BATCH;
     let is_json = media_type.ends_with("/json") || media_type.ends_with("+json");
     let bytes = if is_json { without_bom(body.bytes.clone()) } else { body.bytes.clone() };
-    let mut events = cloudevents::read(&asked.headers, bytes).map_err(unreadable)?;
-    fill_from_headers(&asked.headers, &mut events)?;
+    let mut events = cloudevents::read(&context.headers, bytes).map_err(unreadable)?;
+    fill_from_headers(&context.headers, &mut events)?;
 
-    let QualifiedName { namespace, name: topic } = asked.topic();
+    let QualifiedName { namespace, name: topic } = context.topic();
     let handled = timeout.filter(|_| ack == Ack::Handled).map(|timeout| u32::try_from(timeout.as_millis()));
     let request = PublishRequest {
         topic,
@@ -52,7 +52,7 @@ pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, bod
         handled_timeout_ms: handled.map_or(0, |ms| ms.unwrap_or(u32::MAX)),
         condition,
     };
-    let published = node.sessions.publish(asked.caller, request, timeout).await?;
+    let published = node.sessions.publish(context.caller, request, timeout).await?;
     let results: Vec<Result<Value, Problem>> = published.results.into_iter().map(|it| result(it.result)).collect();
     let new_offset = condition.and_then(|_| results.first()?.as_ref().ok()?["offset"].as_u64());
     let mut response = answer(results, is_batch)?;
@@ -88,9 +88,9 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a [u8], Pro
     }
 }
 
-/// One event has its receipt or its problem; a batch has a result for each. If any has failed, the answer says so with its status,
-/// since many clients look at nothing else.
-fn answer(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Result<Response, Problem> {
+/// Builds the response: the receipt or problem of a single event, or one result per event of a batch. A batch with any
+/// failure gets an error status, because many clients check nothing else.
+fn answer/*=>build_response*/(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Result<Response, Problem> {
     if !is_batch {
         let none = || Err(error(ErrorCode::Internal, "the publish has no outcome").into());
         return results.into_iter().next().unwrap_or_else(none).map(|receipt| json_of(&receipt));
@@ -107,7 +107,7 @@ fn answer(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Result<Respon
     })
 }
 
-/// What `ack` in the query says.
+/// Parses the `ack` query parameter.
 pub(crate) fn ack(named: Option<&str>) -> Result<Ack, Problem> {
     match named {
         None => Ok(Ack::Unspecified),
@@ -118,9 +118,9 @@ pub(crate) fn ack(named: Option<&str>) -> Result<Ack, Problem> {
     }
 }
 
-fn unreadable(wrong: Unreadable) -> Problem {
-    let message = wrong.to_string();
-    match wrong {
+fn unreadable(error: Unreadable) -> Problem {
+    let message = error.to_string();
+    match error {
         Unreadable::MediaType(_) => Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message),
         Unreadable::TooMany => {
             over(ErrorCode::TooLarge, "publish_events_max", PUBLISH_EVENTS_MAX as u64, message).into()
@@ -137,17 +137,17 @@ fn result(result: Option<publish_result::Result>) -> Result<Value, Problem> {
     }
 }
 
-/// A receipt as clients see it; what does not apply is left out.
+/// Converts a receipt to JSON, omitting fields that do not apply.
 pub(crate) fn receipt(receipt: &Receipt) -> Value {
     let lower = |name: &str, prefix: &str| name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase();
-    let mut shown = json!({
+    let mut object = json!({
         "partition": receipt.partition,
         "epoch": receipt.epoch,
         "ack": lower(receipt.ack().as_str_name(), "ACK_"),
     });
     let mut add = |name: &str, value: Option<Value>| {
         if let Some(value) = value {
-            shown[name] = value;
+            object[name] = value;
         }
     };
     let some = |list: &[String]| (!list.is_empty()).then(|| json!(list));
@@ -158,17 +158,17 @@ pub(crate) fn receipt(receipt: &Receipt) -> Value {
     add("fsynced_zones", some(&receipt.fsynced_zones));
     let handled = |it: &Handled| {
         let outcome = HandledAs::try_from(it.outcome).unwrap_or_default();
-        let mut shown = json!({ "group": it.group, "outcome": lower(outcome.as_str_name(), "HANDLED_AS_") });
+        let mut object = json!({ "group": it.group, "outcome": lower(outcome.as_str_name(), "HANDLED_AS_") });
         match std::str::from_utf8(&it.result) {
             Ok("") => {}
-            Ok(text) => shown["result"] = text.into(),
-            Err(_) => shown["result_base64"] = STANDARD.encode(&it.result).into(),
+            Ok(text) => object["result"] = text.into(),
+            Err(_) => object["result_base64"] = STANDARD.encode(&it.result).into(),
         }
         if !it.reason.is_empty() {
-            shown["reason"] = it.reason.as_str().into();
+            object["reason"] = it.reason.as_str().into();
         }
-        shown
+        object
     };
     add("handled", (!receipt.handled.is_empty()).then(|| receipt.handled.iter().map(handled).collect()));
-    shown
+    object
 }

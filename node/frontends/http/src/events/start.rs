@@ -12,38 +12,38 @@ use weft_proto::v1::{StartAt, SubscribeOpen};
 
 use crate::request::{RequestContext, invalid};
 
-/// The header that a browser sends when it comes back, and that answers have.
+/// The resume token, which browsers send when they reconnect. Page responses include it too.
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// The parameters that say what is observed.
+/// The query parameters common to all observers.
 pub(super) const PARAMETERS: [&str; 6] = ["accept", "filter", "from", "name", "namespace", "partition"];
 
-/// Bytes of events between an observer's session and the answer that is written: the session has what comes next, and lets it go
-/// when the client reads nothing.
+/// The observer's credit: the bytes in flight between its session and the response. The session holds later events, and
+/// drops them if the client does not read.
 const CREDIT_BYTES: u64 = 64 << 10;
 
-/// The subscription that a request asks for. `start`: where it begins if it does not say.
-pub(super) fn open(asked: &RequestContext, start: StartAt) -> Result<SubscribeOpen, Problem> {
-    let QualifiedName { namespace, name: topic } = asked.topic();
-    let text = |name| asked.get(name).unwrap_or_default().to_owned();
+/// Builds the subscription that a request specifies. `start` is the default start position.
+pub(super) fn open(context: &RequestContext, start: StartAt) -> Result<SubscribeOpen, Problem> {
+    let QualifiedName { namespace, name: topic } = context.topic();
+    let text = |name| context.get(name).unwrap_or_default().to_owned();
     let open = SubscribeOpen {
         topic,
         namespace,
         start: start.into(),
         credit: CREDIT_BYTES,
-        partition: asked.number("partition", 0..=u32::MAX)?,
+        partition: context.number("partition", 0..=u32::MAX)?,
         filter: text("filter"),
         name: text("name"),
         ..SubscribeOpen::default()
     };
-    match (asked.header(LAST_EVENT_ID), asked.get("from")) {
+    match (context.header(LAST_EVENT_ID), context.get("from")) {
         ("", None | Some("")) => Ok(open),
         ("", Some(from)) => begin(open, from),
         (last, _) => begin(open, last),
     }
 }
 
-fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
+fn begin/*=>with_start*/(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
     let at = |start: StartAt, offset| SubscribeOpen { start: start.into(), offset, ..open.clone() };
     let last = from.strip_prefix('-').and_then(|count| count.parse().ok());
     if from == "earliest" {
@@ -55,7 +55,7 @@ fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
     } else if let Some(count) = last {
         Ok(at(StartAt::Last, count))
     } else if let Some(offsets) = read(from) {
-        // They say the partitions.
+        // The token also selects the partitions.
         Ok(SubscribeOpen { offsets, partition: None, ..at(StartAt::Offset, 0) })
     } else if let Some(time_ms) = time_ms(from) {
         Ok(SubscribeOpen { time_ms, ..at(StartAt::Time, 0) })
@@ -78,7 +78,7 @@ fn time_ms(text: &str) -> Option<i64> {
     Some(time.as_millisecond().max(0))
 }
 
-/// The token of a place in all partitions that are observed.
+/// Formats the cursor of all observed partitions as a resume token.
 pub(super) fn write(offsets: &BTreeMap<u32, u64>) -> String {
     // A stream writes one for every group of events, so `format!` is too slow.
     let mut token = String::with_capacity(12 * offsets.len());
@@ -95,11 +95,11 @@ pub(super) fn write(offsets: &BTreeMap<u32, u64>) -> String {
 }
 
 fn read(token: &str) -> Option<BTreeMap<u32, u64>> {
-    let place = |place: &str| {
-        let (partition, offset) = place.split_once(':')?;
+    let pair = |pair: &str| {
+        let (partition, offset) = pair.split_once(':')?;
         Some((partition.parse().ok()?, offset.parse().ok()?))
     };
-    token.split(',').map(place).collect()
+    token.split(',').map(pair).collect()
 }
 
 #[cfg(test)]
@@ -107,8 +107,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_way_to_say_where_has_its_start() {
-        let begin = |from| begin(SubscribeOpen { partition: Some(1), ..SubscribeOpen::default() }, from);
+    fn parses_every_form_of_start_position() {
+        let parse = |from| begin(SubscribeOpen { partition: Some(1), ..SubscribeOpen::default() }, from);
         let cases = [
             ("earliest", StartAt::Earliest, 0, 0),
             ("latest", StartAt::Now, 0, 0),
@@ -123,22 +123,22 @@ mod tests {
             ("1970-01-01T00:00:00+02:00", StartAt::Time, 0, 0),
         ];
         for (from, start, offset, time_ms) in cases {
-            let open = begin(from).expect(from);
+            let open = parse(from).expect(from);
             assert_eq!((open.start(), open.offset, open.time_ms, open.partition), (start, offset, time_ms, Some(1)));
         }
-        let token = begin("0:17,3:5").expect("a token");
+        let token = parse("0:17,3:5").expect("a token");
         assert_eq!(
             (write(&token.offsets).as_str(), token.start(), token.partition),
             ("0:17,3:5", StartAt::Offset, None)
         );
         for wrong in ["yesterday", "0:17,", "1:x", "--1"] {
-            let problem = begin(wrong).expect_err(wrong).json();
+            let problem = parse(wrong).expect_err(wrong).json();
             assert!(problem["detail"].as_str().unwrap().contains("use earliest"), "{problem}");
         }
     }
 
     #[test]
-    fn fuzz_tokens_of_places() {
+    fn fuzz_resume_tokens() {
         weft_fuzz::run(&[b"0:17,1:5".to_vec(), b"2018-04-05T17:31:00Z".to_vec()], |input| {
             let text = String::from_utf8_lossy(input);
             if let Some(offsets) = read(&text) {

@@ -1,4 +1,4 @@
-//! Clients of the routes, in front of a node of one.
+//! Tests of the event routes against a single-node cluster.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -32,19 +32,19 @@ use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaR
 
 use super::*;
 
-/// More than anything here takes.
+/// Longer than any step of these tests should take.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 const EVENTS: &str = "/v1/topics/t/events";
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-pub(super) struct World {
+pub(super) struct World/*=>TestFrontend*/ {
     pub(super) node: TestNode,
     pub(super) router: Router,
     pub(super) stop: CancellationToken,
 }
 
 impl World {
-    /// With a topic `t` of so many partitions.
+    /// Starts a node with the topic `t`.
     pub(super) async fn start(partitions: u32) -> World {
         let node = node(&MemoryDisk::default()).await;
         node.topic(partitions).await;
@@ -74,7 +74,7 @@ impl World {
         World { node, router: routes(events).with_state(()), stop }
     }
 
-    async fn ask(&self, request: &str, headers: &[(&str, &str)], body: &str) -> http::Response<Body> {
+    async fn ask/*=>send*/(&self, request: &str, headers: &[(&str, &str)], body: &str) -> http::Response<Body> {
         let (method, uri) = request.split_once(' ').expect("a method and a path");
         let mut request = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
@@ -82,7 +82,7 @@ impl World {
         }
         let mut request = request.body(Body::from(body.to_owned())).expect("good");
         let parent = headers.iter().find(|(name, _)| *name == "traceparent").map_or("", |(_, parent)| *parent);
-        // As the port does.
+        // Attach the caller, as the listener would.
         request.extensions_mut().insert(Caller::anonymous().traced(Trace::received(parent, "")));
         timeout(TIMEOUT, self.router.clone().oneshot(request)).await.expect("in time").expect("it never fails")
     }
@@ -104,11 +104,11 @@ impl World {
     }
 }
 
-/// The next server-sent events, up to the first with data.
+/// Reads the stream up to and including the next event with data.
 async fn next_sent(body: &mut Body) -> String {
     let mut sent = String::new();
     while !sent.contains("data: ") {
-        let frame = timeout(TIMEOUT, body.frame()).await.expect("in time").expect("it goes on").expect("it is whole");
+        let frame = timeout(TIMEOUT, body.frame()).await.expect("in time").expect("the stream is open").expect("it is whole");
         let data: Bytes = frame.into_data().expect("data");
         sent.push_str(std::str::from_utf8(&data).expect("text"));
     }
@@ -117,7 +117,7 @@ async fn next_sent(body: &mut Body) -> String {
 
 #[tokio::test]
 async fn events_are_published_in_every_mode_and_read_back() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     let post = format!("POST {EVENTS}?ack=committed&timeout=10s");
     let binary = [
         ("ce-specversion", "1.0"),
@@ -128,7 +128,7 @@ async fn events_are_published_in_every_mode_and_read_back() {
         ("content-type", "application/json"),
         ("traceparent", TRACE),
     ];
-    let (status, _, receipt) = world.json(&post, &binary, r#"{"total": 1}"#).await;
+    let (status, _, receipt) = frontend.json(&post, &binary, r#"{"total": 1}"#).await;
     assert_eq!(
         (status, &receipt["partition"], &receipt["offset"]),
         (StatusCode::OK, &json!(0), &json!(0)),
@@ -137,16 +137,16 @@ async fn events_are_published_in_every_mode_and_read_back() {
     assert_eq!(receipt["ack"], "committed");
     let event = r#"{"specversion":"1.0","id":"8","source":"/shop","type":"order.placed","data":"b"}"#;
     let structured = [("content-type", "application/cloudevents+json")];
-    assert_eq!(world.json(&post, &structured, event).await.2["offset"], 1);
+    assert_eq!(frontend.json(&post, &structured, event).await.2["offset"], 1);
     let batch = [("content-type", "application/cloudevents-batch+json")];
-    let (_, _, results) = world.json(&post, &batch, &format!("[{event},{event}]")).await;
+    let (_, _, results) = frontend.json(&post, &batch, &format!("[{event},{event}]")).await;
     assert_eq!(
         (&results["results"][0]["receipt"]["offset"], &results["results"][1]["receipt"]["offset"]),
         (&json!(2), &json!(3))
     );
-    world.publish("plain").await;
+    frontend.publish("plain").await;
 
-    let (status, headers, events) = world.json(&format!("GET {EVENTS}?limit=4"), &[], "").await;
+    let (status, headers, events) = frontend.json(&format!("GET {EVENTS}?limit=4"), &[], "").await;
     assert_eq!((status, &headers["last-event-id"]), (StatusCode::OK, &HeaderValue::from_static("0:4")));
     let first = &events[0];
     assert_eq!(
@@ -155,65 +155,65 @@ async fn events_are_published_in_every_mode_and_read_back() {
     );
     assert_eq!(first["traceparent"], TRACE);
     assert_eq!(events.as_array().map(Vec::len), Some(4));
-    let (_, headers, rest) = world.json(&format!("GET {EVENTS}"), &[("last-event-id", "0:4")], "").await;
+    let (_, headers, rest) = frontend.json(&format!("GET {EVENTS}"), &[("last-event-id", "0:4")], "").await;
     assert_eq!((&rest[0]["data"], &headers["last-event-id"]), (&json!("plain"), &HeaderValue::from_static("0:5")));
-    let (_, _, xml) = world.json(&format!("GET {EVENTS}?accept=application/xml"), &[], "").await;
+    let (_, _, xml) = frontend.json(&format!("GET {EVENTS}?accept=application/xml"), &[], "").await;
     let total = &xml[0];
     let plain = &xml[4];
     assert_eq!(total["datacontenttype"], "application/xml");
     assert!(total["data"].as_str().is_some_and(|data| data.contains("<total")), "{total}");
     assert!(
         plain["data"] == "plain" && plain["conversionerror"].is_string(),
-        "text is no XML, and that is said: {plain}"
+        "plain text cannot be converted to XML: {plain}"
     );
     let by_header = [("accept", "application/cloudevents-batch+json, application/xml")];
-    assert_eq!(world.json(&format!("GET {EVENTS}"), &by_header, "").await.2, xml, "the header says the same");
-    let (_, _, kept) = world.json(&format!("GET {EVENTS}?accept=*/*"), &by_header, "").await;
+    assert_eq!(frontend.json(&format!("GET {EVENTS}"), &by_header, "").await.2, xml, "the header selects the same format");
+    let (_, _, kept) = frontend.json(&format!("GET {EVENTS}?accept=*/*"), &by_header, "").await;
     assert_eq!(kept[0]["data"], json!({"total": 1}), "the parameter wins");
-    let (_, _, none) = world.json(&format!("GET {EVENTS}?from=0:5"), &[], "").await;
+    let (_, _, none) = frontend.json(&format!("GET {EVENTS}?from=0:5"), &[], "").await;
     assert_eq!(none, json!([]), "nothing is waited for");
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
-async fn server_sent_events_go_on_where_their_client_was() {
-    let world = World::start(2).await;
+async fn server_sent_events_resume_from_last_event_id() {
+    let frontend = World::start(2).await;
     let get = format!("GET {EVENTS}");
     let accept = ("accept", "text/event-stream");
-    let answer = world.ask(&get, &[accept], "").await;
-    assert_eq!(answer.headers()["content-type"], "text/event-stream");
-    let mut body = answer.into_body();
-    world.publish("one").await;
+    let response = frontend.ask(&get, &[accept], "").await;
+    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    let mut body = response.into_body();
+    frontend.publish("one").await;
     let sent = next_sent(&mut body).await;
     assert!(sent.starts_with("retry: 1000\nid: 0:0,1:0\n\n"), "{sent}");
     assert!(sent.contains(r#""data":"one""#), "{sent}");
     let id = sent.rsplit("id: ").next().and_then(|rest| rest.split_once('\n')).expect("an id").0.to_owned();
     drop(body);
     for data in ["two", "three"] {
-        world.publish(data).await;
+        frontend.publish(data).await;
     }
-    let mut again = world.ask(&get, &[accept, ("last-event-id", &id)], "").await.into_body();
+    let mut again = frontend.ask(&get, &[accept, ("last-event-id", &id)], "").await.into_body();
     let mut seen = next_sent(&mut again).await;
     while !(seen.contains("two") && seen.contains("three")) {
         seen.push_str(&next_sent(&mut again).await);
     }
     assert!(!seen.contains(r#""data":"one""#), "{seen}");
-    world.stop.cancel();
+    frontend.stop.cancel();
     while timeout(TIMEOUT, again.frame()).await.expect("it ends with the node").is_some() {}
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn observers_share_documents_only_with_those_of_their_format() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     let mut streams = Vec::new();
     for query in ["", "?accept=application/cbor", "", "?accept=application/cbor"] {
         streams
-            .push(world.ask(&format!("GET {EVENTS}{query}"), &[("accept", "text/event-stream")], "").await.into_body());
+            .push(frontend.ask(&format!("GET {EVENTS}{query}"), &[("accept", "text/event-stream")], "").await.into_body());
     }
     for total in [1, 2] {
         let data = format!("{{\"total\":\r\n{total}}}");
-        let published = world.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], &data).await;
+        let published = frontend.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], &data).await;
         assert_eq!(published.0, StatusCode::OK);
         let mut documents = Vec::new();
         for stream in &mut streams {
@@ -225,17 +225,17 @@ async fn observers_share_documents_only_with_those_of_their_format() {
         assert_eq!(documents[1]["datacontenttype"], "application/cbor");
         assert_eq!(documents[..2], documents[2..]);
     }
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_group_is_polled_and_its_events_are_settled_by_token() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     let group = "/v1/topics/t/groups/g";
-    world.publish("one").await;
-    world.publish("two").await;
+    frontend.publish("one").await;
+    frontend.publish("two").await;
     let next =
-        async |max: u32| world.json(&format!("GET {group}/next?max={max}&wait=20s"), &[], "").await.2["events"].clone();
+        async |max: u32| frontend.json(&format!("GET {group}/next?max={max}&wait=20s"), &[], "").await.2["events"].clone();
     let tokens = |events: &Value| {
         let tokens: Vec<Value> =
             events.as_array().expect("events").iter().map(|event| event["token"].clone()).collect();
@@ -243,26 +243,26 @@ async fn a_group_is_polled_and_its_events_are_settled_by_token() {
     };
     let mut events = next(1).await;
     assert_eq!((&events[0]["event"]["data"], &events[0]["event"]["weftattempt"]), (&json!("one"), &json!("1")));
-    let (status, ..) = world.json(&format!("POST {group}/ack"), &[], &tokens(&events)).await;
+    let (status, ..) = frontend.json(&format!("POST {group}/ack"), &[], &tokens(&events)).await;
     assert_eq!(status, StatusCode::NO_CONTENT);
     events = next(5).await;
     assert_eq!(events[0]["event"]["data"], "two");
     let nack = tokens(&events).replace('}', r#","delay":"1ms","reason":"not yet"}"#);
-    assert_eq!(world.json(&format!("POST {group}/nack"), &[], &nack).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(frontend.json(&format!("POST {group}/nack"), &[], &nack).await.0, StatusCode::NO_CONTENT);
     let again = next(5).await;
     assert_eq!((&again[0]["event"]["data"], &again[0]["event"]["weftattempt"]), (&json!("two"), &json!("2")));
-    for way in ["extend", "ack"] {
-        assert_eq!(world.json(&format!("POST {group}/{way}"), &[], &tokens(&again)).await.0, StatusCode::NO_CONTENT);
+    for action in ["extend", "ack"] {
+        assert_eq!(frontend.json(&format!("POST {group}/{action}"), &[], &tokens(&again)).await.0, StatusCode::NO_CONTENT);
     }
-    let (status, _, gone) = world.json(&format!("POST {group}/extend"), &[], &tokens(&again)).await;
+    let (status, _, gone) = frontend.json(&format!("POST {group}/extend"), &[], &tokens(&again)).await;
     assert_eq!((status, &gone["code"]), (StatusCode::CONFLICT, &json!("FAILED_PRECONDITION")));
-    assert_eq!(world.ask(&format!("HEAD {group}/next"), &[], "").await.status(), StatusCode::METHOD_NOT_ALLOWED);
-    world.node.stop().await;
+    assert_eq!(frontend.ask(&format!("HEAD {group}/next"), &[], "").await.status(), StatusCode::METHOD_NOT_ALLOWED);
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_in_one_answer() {
-    let world = World::start(1).await;
+async fn invalid_requests_get_problem_details() {
+    let frontend = World::start(1).await;
     let large = "x".repeat((64 << 10) + 1);
     let structured = ("content-type", "application/cloudevents+json");
     let cases: [(&str, &[(&str, &str)], &str, u16, &str); 12] = [
@@ -280,9 +280,9 @@ async fn what_is_wrong_is_said_in_one_answer() {
         ("POST /v1/topics/t/groups/g/ack", &[], "{\"tokens\":[\"a\"]}", 400, "is not a delivery token"),
     ];
     for (request, headers, body, status, part) in cases {
-        let (answered, headers, problem) = world.json(request, headers, body).await;
+        let (actual, headers, problem) = frontend.json(request, headers, body).await;
         assert_eq!(
-            (answered.as_u16(), problem["status"].as_u64()),
+            (actual.as_u16(), problem["status"].as_u64()),
             (status, Some(status.into())),
             "{request}: {problem}"
         );
@@ -290,31 +290,31 @@ async fn what_is_wrong_is_said_in_one_answer() {
         assert_eq!(headers["content-type"], "application/problem+json");
         assert_eq!(headers.contains_key("allow"), status == 405, "{request}");
     }
-    let options = world.ask("OPTIONS /v1/topics/t/events", &[], "").await;
+    let options = frontend.ask("OPTIONS /v1/topics/t/events", &[], "").await;
     assert_eq!(options.status(), StatusCode::NO_CONTENT);
     let allow = options.headers()["allow"].to_str().expect("text");
     assert!(allow.contains("POST") && allow.contains("GET"), "{allow}");
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
-async fn answers_that_clients_do_not_take_are_counted() {
-    let world = World::start(1).await;
+async fn unread_responses_count_against_memory_budget() {
+    let frontend = World::start(1).await;
     for _ in 0..20 {
-        world.publish(&"x".repeat(60_000)).await;
+        frontend.publish(&"x".repeat(60_000)).await;
     }
     let get = |limit: u32| format!("GET {EVENTS}?limit={limit}");
-    let unread = world.ask(&get(9), &[], "").await;
+    let unread = frontend.ask(&get(9), &[], "").await;
     assert_eq!(unread.status(), StatusCode::OK);
-    let (status, _, problem) = world.json(&get(9), &[], "").await;
+    let (status, _, problem) = frontend.json(&get(9), &[], "").await;
     assert_eq!((status, &problem["limit"]), (StatusCode::TOO_MANY_REQUESTS, &json!("api.memory_max")), "{problem}");
     drop(unread);
-    assert_eq!(world.json(&get(9), &[], "").await.0, StatusCode::OK);
-    assert_eq!(world.json(&get(20), &[], "").await.0, StatusCode::TOO_MANY_REQUESTS, "more than there is");
-    world.node.stop().await;
+    assert_eq!(frontend.json(&get(9), &[], "").await.0, StatusCode::OK);
+    assert_eq!(frontend.json(&get(20), &[], "").await.0, StatusCode::TOO_MANY_REQUESTS, "the page exceeds the whole budget");
+    frontend.node.stop().await;
 }
 
-/// Gives the topic `t` the message `shop.Order`, whose field 1 is `total`.
+/// Sets the schema of topic `t` to the protobuf message `shop.Order`, whose field 1 is `total`.
 async fn set_message(node: &TestNode) {
     let mut total = FieldDescriptorProto { name: Some("total".into()), number: Some(1), ..Default::default() };
     total.set_type(field_descriptor_proto::Type::Int32);
@@ -333,36 +333,36 @@ async fn set_message(node: &TestNode) {
 }
 
 #[tokio::test]
-async fn the_schema_of_a_topic_says_what_its_events_are() {
-    let world = World::start(1).await;
-    set_message(&world.node).await;
+async fn topic_schema_determines_event_type() {
+    let frontend = World::start(1).await;
+    set_message(&frontend.node).await;
     let post = format!("POST {EVENTS}");
     for (kind, data) in [("application/protobuf", "\u{8}\u{5}"), ("application/json", r#"{"total": 6}"#)] {
-        let (status, _, receipt) = world.json(&post, &[("content-type", kind)], data).await;
+        let (status, _, receipt) = frontend.json(&post, &[("content-type", kind)], data).await;
         assert_eq!(status, StatusCode::OK, "{receipt}");
     }
-    // As an event of an SDK that says no type.
+    // An event without a content type, as an SDK may send it.
     let untyped = r#"{"specversion":"1.0","id":"8","source":"/shop","type":"order.placed","data_base64":"CAc="}"#;
-    let (status, _, receipt) = world.json(&post, &[("content-type", "application/cloudevents+json")], untyped).await;
+    let (status, _, receipt) = frontend.json(&post, &[("content-type", "application/cloudevents+json")], untyped).await;
     assert_eq!(status, StatusCode::OK, "{receipt}");
-    let (_, _, events) = world.json(&format!("GET {EVENTS}?accept=application/json"), &[], "").await;
-    for (place, total) in [5, 6, 7].into_iter().enumerate() {
-        let event = &events[place];
+    let (_, _, events) = frontend.json(&format!("GET {EVENTS}?accept=application/json"), &[], "").await;
+    for (index, total) in [5, 6, 7].into_iter().enumerate() {
+        let event = &events[index];
         assert_eq!((&event["data"], &event["datacontenttype"]), (&json!({"total": total}), &json!("application/json")));
     }
-    let (_, _, events) = world.json(&format!("GET {EVENTS}"), &[], "").await;
+    let (_, _, events) = frontend.json(&format!("GET {EVENTS}"), &[], "").await;
     assert_eq!(
         (&events[2]["data_base64"], &events[2]["datacontenttype"]),
         (&json!("CAc="), &json!("application/protobuf"))
     );
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
-    let world = World::start(1).await;
-    let store = MetadataStore::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
-    let topic = world.node.registry.state().topic("default", "t").expect("it is there").id;
+    let frontend = World::start(1).await;
+    let store = MetadataStore::new(Arc::new(frontend.node.registry.clone()), frontend.node.registry.view());
+    let topic = frontend.node.registry.state().topic("default", "t").expect("it is there").id;
     let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
     let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings, ack_deadline_ms: 0 };
     store.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
@@ -371,57 +371,57 @@ async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
         ("&accept=application/msgpack", "application/msgpack", "data_base64", json!("gaFhAQ==")),
         ("&accept=*/*", "application/json", "data", json!({"a": 1})),
     ] {
-        world.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], r#"{"a":1}"#).await;
-        let (_, _, next) = world.json(&format!("GET /v1/topics/t/groups/g/next?wait=100s{query}"), &[], "").await;
+        frontend.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], r#"{"a":1}"#).await;
+        let (_, _, next) = frontend.json(&format!("GET /v1/topics/t/groups/g/next?wait=100s{query}"), &[], "").await;
         let event = &next["events"][0]["event"];
         assert_eq!((&event["datacontenttype"], &event[member]), (&json!(kind), &data), "{next}");
     }
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn headers_give_a_plain_body_its_key_and_id() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     let post = format!("POST {EVENTS}");
     let headers = [("weft-key", "customer-7"), ("idempotency-key", "\"8e03\"")];
-    world.json(&post, &headers, "plain").await;
+    frontend.json(&post, &headers, "plain").await;
     let structured = [headers[0], headers[1], ("content-type", "application/cloudevents+json")];
-    world
+    frontend
         .json(&post, &structured, r#"{"specversion":"1.0","id":"own","source":"s","type":"t","partitionkey":"k"}"#)
         .await;
 
-    let (_, _, events) = world.json(&format!("GET {EVENTS}"), &[], "").await;
+    let (_, _, events) = frontend.json(&format!("GET {EVENTS}"), &[], "").await;
     assert_eq!((&events[0]["partitionkey"], &events[0]["id"]), (&json!("customer-7"), &json!("8e03")));
     assert_eq!((&events[1]["partitionkey"], &events[1]["id"]), (&json!("k"), &json!("own")));
-    assert_eq!(world.json(&post, &[headers[0], headers[0]], "").await.0, StatusCode::BAD_REQUEST);
-    world.node.stop().await;
+    assert_eq!(frontend.json(&post, &[headers[0], headers[0]], "").await.0, StatusCode::BAD_REQUEST);
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_byte_order_mark_is_removed_from_json_only() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     for (content_type, body) in [
         ("application/json; charset=utf-8", r#"{"a":1}"#),
         ("application/cloudevents+json", r#"{"specversion":"1.0","id":"1","source":"s","type":"t","data":{"a":1}}"#),
         ("text/csv", "a"),
     ] {
-        world.json(&format!("POST {EVENTS}"), &[("content-type", content_type)], &format!("\u{feff}{body}")).await;
+        frontend.json(&format!("POST {EVENTS}"), &[("content-type", content_type)], &format!("\u{feff}{body}")).await;
     }
-    let (_, _, events) = world.json(&format!("GET {EVENTS}"), &[], "").await;
+    let (_, _, events) = frontend.json(&format!("GET {EVENTS}"), &[], "").await;
     assert_eq!(
         [0, 1, 2].map(|index| events[index]["data"].clone()),
         [json!({"a": 1}), json!({"a": 1}), json!("\u{feff}a")]
     );
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_transient_error_ends_a_stream_without_an_error_status() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     let accept = [("accept", "text/event-stream")];
-    assert_eq!(world.ask("GET /v1/topics/none/events", &accept, "").await.status(), StatusCode::NOT_FOUND);
+    assert_eq!(frontend.ask("GET /v1/topics/none/events", &accept, "").await.status(), StatusCode::NOT_FOUND);
 
-    let World { node, router, .. } = world;
+    let World { node, router, .. } = frontend;
     node.stop().await;
     tokio::time::pause();
     let request = Request::get(EVENTS).header(accept[0].0, accept[0].1).body(Body::empty()).expect("a valid request");

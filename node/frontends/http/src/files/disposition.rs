@@ -20,25 +20,25 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'|')
     .remove(b'~');
 
-/// The name that the header has, as it was sent: `filename*` before `filename`.
+/// Returns the header's file name, without sanitizing it. `filename*` takes precedence over `filename`.
 pub(super) fn read(header: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(header);
     let mut plain = None;
     let mut extended = None;
     let mut rest = text.split_once(';').map_or("", |(_, parameters)| parameters);
     while let Some((name, value)) = rest.split_once('=') {
-        let (value, behind) = value_of(value.trim_start());
+        let (value, remainder) = value_of(value.trim_start());
         match name.trim().to_ascii_lowercase().as_str() {
             "filename" => plain = Some(value),
             "filename*" => extended = decoded(&value),
             _ => {}
         }
-        rest = behind.split_once(';').map_or("", |(_, parameters)| parameters);
+        rest = remainder.split_once(';').map_or("", |(_, parameters)| parameters);
     }
     extended.or(plain)
 }
 
-/// The value at the beginning of a text, and what is behind it.
+/// Splits a token or quoted string off the start of `text`, and returns it with the remainder.
 fn value_of(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find(';').unwrap_or(text.len());
@@ -49,7 +49,7 @@ fn value_of(text: &str) -> (String, &str) {
     while let Some((at, c)) = chars.next() {
         match c {
             '"' => return (value, &quoted[at + 1..]),
-            // Some send paths of Windows as they are.
+            // Some clients send Windows paths without escaping the backslashes.
             '\\' => value.push(chars.next_if(|(_, next)| matches!(next, '"' | '\\')).map_or('\\', |(_, next)| next)),
             _ => value.push(c),
         }
@@ -64,7 +64,7 @@ fn decoded(value: &str) -> Option<String> {
     charset.eq_ignore_ascii_case("utf-8").then(|| text.decode_utf8().ok().map(Into::into))?
 }
 
-/// Has browsers save a file under this name, and never show it.
+/// Builds a header that makes browsers save the file as `name` instead of rendering it.
 pub(super) fn attachment(name: &str) -> HeaderValue {
     let plain: String =
         name.chars().map(|c| if matches!(c, ' '..='~') && !matches!(c, '"' | '\\' | '%') { c } else { '_' }).collect();

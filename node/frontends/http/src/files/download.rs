@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use axum::body::Body;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
@@ -18,23 +18,23 @@ use super::range::{Wanted, wanted};
 use super::{Transfers, disposition, id};
 use crate::request::RequestContext;
 
-/// Streams a file. Whatever it is, a browser saves it: shown, it would be a page of this origin.
+/// Streams a file. It is always an attachment, because a rendered file would run as a page of this origin.
 pub(super) async fn get(
-    With(frontend): With<Transfers>,
+    State(frontend): State<Transfers>,
     method: Method,
-    asked: RequestContext,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
-    let file = frontend.files.open(&asked.caller, id(&asked)?).await?;
+    let file = frontend.files.open(&context.caller, id(&context)?).await?;
     let tag = format!("\"{}\"", file.sha256());
     let mut headers = headers(&file, &tag);
-    if asked.header(IF_NONE_MATCH).split(',').any(|it| matches!(it.trim(), "*") || it.trim().ends_with(&tag)) {
+    if context.header(IF_NONE_MATCH).split(',').any(|it| matches!(it.trim(), "*") || it.trim().ends_with(&tag)) {
         headers.remove(CONTENT_TYPE);
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     let size = file.bytes();
-    let if_range = asked.header(IF_RANGE);
+    let if_range = context.header(IF_RANGE);
     let is_same = if_range.is_empty() || if_range == tag;
-    let range = match wanted(if is_same { asked.header(RANGE) } else { "" }, size) {
+    let range = match wanted(if is_same { context.header(RANGE) } else { "" }, size) {
         Wanted::Whole => 0..size,
         Wanted::Part(range) => {
             let Range { start, end } = range;
@@ -43,14 +43,14 @@ pub(super) async fn get(
         }
         Wanted::Nothing => {
             let message = format!("the range is outside the file, which has {size} bytes");
-            let mut refusal = Problem::of_http(StatusCode::RANGE_NOT_SATISFIABLE, message).into_response();
-            refusal.headers_mut().insert(CONTENT_RANGE, text(format!("bytes */{size}")));
-            return Ok(refusal);
+            let mut response = Problem::of_http(StatusCode::RANGE_NOT_SATISFIABLE, message).into_response();
+            response.headers_mut().insert(CONTENT_RANGE, text(format!("bytes */{size}")));
+            return Ok(response);
         }
     };
     let status = if headers.contains_key(CONTENT_RANGE) { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     headers.insert(CONTENT_LENGTH, (range.end - range.start).into());
-    let body = if method == Method::HEAD { Body::empty() } else { body(&frontend, &asked, &file, range).await? };
+    let body = if method == Method::HEAD { Body::empty() } else { body(&frontend, &context, &file, range).await? };
     Ok((status, headers, body).into_response())
 }
 
@@ -58,7 +58,7 @@ fn headers(file: &StoredFile, tag: &str) -> HeaderMap {
     let kind = HeaderValue::from_str(&file.about().media_type);
     HeaderMap::from_iter([
         (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
-        // It may be gone, and never is another one.
+        // Content never changes, but the file can be deleted, so caches must revalidate.
         (CACHE_CONTROL, HeaderValue::from_static("private, no-cache")),
         (CONTENT_DISPOSITION, disposition::attachment(&file.about().name)),
         (CONTENT_TYPE, kind.unwrap_or(HeaderValue::from_static("application/octet-stream"))),
@@ -71,22 +71,22 @@ fn text(value: String) -> HeaderValue {
     HeaderValue::try_from(value).unwrap_or(HeaderValue::from_static(""))
 }
 
-/// Reads as fast as the client takes it.
+/// Returns a body that reads `range` as fast as the client consumes it.
 async fn body(
     frontend: &Transfers,
-    asked: &RequestContext,
+    context: &RequestContext,
     file: &StoredFile,
     range: Range<u64>,
 ) -> Result<Body, Problem> {
     if range.is_empty() {
         return Ok(Body::empty());
     }
-    let room = frontend.room()?;
-    let reading = frontend.files.read(&asked.caller, file, range).await?;
-    let parts = futures::stream::try_unfold((reading, room), |(mut reading, room)| async move {
-        // The client sees that it has not all: the length was said before.
+    let grant = frontend.room()?;
+    let reading = frontend.files.read(&context.caller, file, range).await?;
+    let parts = futures::stream::try_unfold((reading, grant), |(mut reading, grant)| async move {
+        // An error aborts the body. The client detects the truncation from `Content-Length`.
         let part = reading.next().await.map_err(|error| io::Error::other(error.message))?;
-        Ok::<_, io::Error>(part.map(|part| (part, (reading, room))))
+        Ok::<_, io::Error>(part.map(|part| (part, (reading, grant))))
     });
     Ok(Body::from_stream(parts))
 }

@@ -30,17 +30,17 @@ use super::{Transfers, disposition};
 use crate::body::broken;
 use crate::request::{RequestContext, invalid};
 
-/// Bytes that are looked through for the next part of a form, or for the end of its head.
+/// The maximum number of bytes to scan for the next part of a form, or for the end of a part's headers.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
-/// Takes all files of a form.
-pub(super) async fn take(
+/// Stores all files of a form.
+pub(super) async fn take/*=>receive*/(
     frontend: &Transfers,
-    asked: &RequestContext,
+    context: &RequestContext,
     handling: &HandledWait,
     body: Body,
 ) -> Result<Response, Problem> {
-    let boundary = multer::parse_boundary(asked.header(CONTENT_TYPE)).map_err(unreadable)?;
+    let boundary = multer::parse_boundary(context.header(CONTENT_TYPE)).map_err(unreadable)?;
     let unread = Arc::new(AtomicUsize::new(0));
     let mut form = Multipart::new(by_turns(body, unread.clone()), boundary);
     let mut uploads = Vec::<FileUpload>::new();
@@ -52,10 +52,10 @@ pub(super) async fn take(
             add_text(&mut fields, field, &unread).await?;
             continue;
         };
-        // Only a field that is empty begins with nothing.
+        // The first chunk is empty only if the whole field is.
         let first = field.chunk().await.map_err(unreadable)?.filter(|first| !first.is_empty());
         if name.is_empty() && first.is_none() {
-            // Nothing was chosen.
+            // Browsers send this for a file input with no file selected.
             continue;
         }
         if uploads.len() == FORM_FILES_MAX {
@@ -64,7 +64,7 @@ pub(super) async fn take(
         }
         let kind = field.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let about = about(&name, kind);
-        let mut upload = frontend.files.begin(&asked.caller, &asked.topic(), (about, None), handling).await?;
+        let mut upload = frontend.files.begin(&context.caller, &context.topic(), (about, None), handling).await?;
         let rest = field.map_err(unreadable).inspect(|_| unread.store(0, Ordering::Relaxed));
         upload.receive(stream::iter(first).map(Ok::<Bytes, Problem>).chain(rest)).await?;
         upload.flush().await?;
@@ -83,7 +83,7 @@ pub(super) async fn take(
     Ok(json_of(StatusCode::CREATED, Body::from(json!({ "files": files }).to_string())))
 }
 
-/// Reads a field that is no file.
+/// Reads a text field into `fields`.
 async fn add_text(
     fields: &mut BTreeMap<String, String>,
     mut field: Field<'static>,
@@ -111,18 +111,18 @@ async fn add_text(
     Ok(())
 }
 
-/// The body, one piece at a time: multer takes all that is there before it looks at any of it. `unread`: bytes since something was
-/// found in them.
-fn by_turns(body: Body, unread: Arc<AtomicUsize>) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static {
+/// Yields after each piece of the body, because multer buffers everything that is ready before it parses any of it.
+/// `unread` counts the bytes since the parser last made progress.
+fn by_turns/*=>paced_stream*/(body: Body, unread: Arc<AtomicUsize>) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static {
     let mut body = body.into_data_stream();
-    let mut rests = false;
+    let mut should_yield = false;
     stream::poll_fn(move |cx| {
-        if std::mem::take(&mut rests) {
+        if std::mem::take(&mut should_yield) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         let data = ready!(body.poll_next_unpin(cx));
-        rests = data.is_some();
+        should_yield = data.is_some();
         Poll::Ready(data.map(|data| {
             let data = data?;
             if unread.fetch_add(data.len(), Ordering::Relaxed) > HEAD_BYTES_MAX {

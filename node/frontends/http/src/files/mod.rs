@@ -24,8 +24,8 @@ use super::body::reserve;
 use super::request::RequestContext;
 use super::{cors, page};
 
-/// The headers of answers that pages of other origins may see.
-pub(super) const SHOWN: [HeaderName; 11] = [
+/// The response headers that CORS exposes to other origins.
+pub(super) const SHOWN/*=>EXPOSED_HEADERS*/: [HeaderName; 11] = [
     CONTENT_DISPOSITION,
     LOCATION,
     tus::TUS_EXTENSION,
@@ -39,17 +39,17 @@ pub(super) const SHOWN: [HeaderName; 11] = [
     resumable::UPLOAD_OFFSET,
 ];
 
-/// What the routes need. Cheap to clone.
+/// The state of the file routes. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Transfers {
+pub(super) struct Transfers/*=>FilesState*/ {
     pub(super) files: FileStore,
-    /// What chunks take that are on their way from or to clients.
+    /// The budget for chunks in transit from or to clients.
     pub(super) memory: MemoryBudget,
 }
 
 impl Transfers {
-    /// Room for the chunk that a client sends or takes, and for what has come of the next.
-    fn room(&self) -> Result<MemoryGrant, Problem> {
+    /// Reserves memory for one transfer: the current chunk, and the start of the next.
+    fn room/*=>reserve_chunks*/(&self) -> Result<MemoryGrant, Problem> {
         let mut grant = self.memory.grant();
         reserve(&mut grant, 2 * CHUNK_BYTES)?;
         Ok(grant)
@@ -74,9 +74,9 @@ pub(super) fn routes(transfers: Transfers, origins: &[String]) -> Router {
     uploads.merge(cors::guard(downloads, origins))
 }
 
-/// The id in the path.
-fn id(asked: &RequestContext) -> Result<FileId, Problem> {
-    let text = asked.named("id");
-    let nothing = || Problem::of_http(http::StatusCode::NOT_FOUND, format!("there is no file {}", shown(&text)));
-    FileId::read(&text).ok_or_else(nothing)
+/// Parses the file ID in the path. Returns 404 if it is malformed.
+fn id(context: &RequestContext) -> Result<FileId, Problem> {
+    let text = context.named("id");
+    let not_found = || Problem::of_http(http::StatusCode::NOT_FOUND, format!("there is no file {}", shown(&text)));
+    FileId::read(&text).ok_or_else(not_found)
 }

@@ -4,18 +4,18 @@
 
 use std::ops::Range;
 
-/// What a request gets.
+/// The part of a file to serve.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum Wanted/*=>RequestedRange*/ {
     /// The whole file: the header is absent, unsupported, or may be ignored.
     Whole,
     Part(Range<u64>),
     /// The range is outside the file.
-    Nothing,
+    Nothing/*=>Unsatisfiable*/,
 }
 
-/// `header`: that of a request for a file of `size` bytes. Of several ranges none is served, as the RFC allows.
-pub(super) fn wanted(header: &str, size: u64) -> Wanted {
+/// Parses `header` for a file of `size` bytes. A header with several ranges is ignored, as the RFC allows.
+pub(super) fn wanted/*=>parse_range*/(header: &str, size: u64) -> Wanted {
     let Some(range) = header.trim().strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
         return Wanted::Whole;
     };

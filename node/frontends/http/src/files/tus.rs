@@ -24,8 +24,8 @@ const METHOD_OVERRIDE: HeaderName = HeaderName::from_static("x-http-method-overr
 
 pub(super) const VERSION: HeaderValue = HeaderValue::from_static("1.0.0");
 const EXTENSIONS: HeaderValue = HeaderValue::from_static("creation,creation-with-upload,creation-defer-length");
-/// The headers of unsupported extensions, each with its extension and the remedy. Ignoring one would store something other than
-/// what the client intends.
+/// The headers of unsupported extensions, each with its extension and the remedy. Ignoring one would store different
+/// data than the client intends.
 const UNSUPPORTED: [(&str, &str, &str); 2] = [
     ("upload-concat", "concatenation", "disable parallel uploads in the client"),
     ("upload-checksum", "checksum", "disable checksums in the client, and compare the file's SHA-256 instead"),

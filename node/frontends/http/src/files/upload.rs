@@ -1,7 +1,7 @@
 //! Uploads: `POST /v1/topics/{topic}/files` starts one, and `PATCH /v1/uploads/{id}` resumes it on any node.
 
 use axum::body::Body;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures::TryStreamExt;
 use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE, HeaderValue, LOCATION};
@@ -19,12 +19,12 @@ use crate::body::broken;
 use crate::events::publish::{TIMEOUT_MAX, ack, receipt};
 use crate::request::{RequestContext, invalid};
 
-/// The type of a file whose client names none.
+/// The default media type of a file.
 pub(super) const OCTETS: &str = "application/octet-stream";
 
 /// Receives a file or the files of a form, or creates a resumable upload.
 pub(super) async fn begin(
-    With(frontend): With<Transfers>,
+    State(frontend): State<Transfers>,
     request: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -58,7 +58,7 @@ pub(super) async fn begin(
 
 /// Receives the next piece of a file.
 pub(super) async fn resume(
-    With(frontend): With<Transfers>,
+    State(frontend): State<Transfers>,
     request: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -88,7 +88,7 @@ pub(super) async fn resume(
 
 /// Returns an upload's progress.
 pub(super) async fn show(
-    With(frontend): With<Transfers>,
+    State(frontend): State<Transfers>,
     method: Method,
     request: RequestContext,
 ) -> Result<Response, Problem> {
@@ -180,13 +180,13 @@ fn finished(status: StatusCode, file: &StoredFile, receipt: Option<&Receipt>) ->
     response
 }
 
-/// A file as its client is told of it, with the receipt of the event that told others.
-pub(super) fn stored(file: &StoredFile, told: Option<&Receipt>) -> Value {
-    let mut shown = file.json();
-    if let Some(told) = told {
-        shown["receipt"] = receipt(told);
+/// Describes a stored file as JSON, with the receipt of the event that announced it.
+pub(super) fn stored(file: &StoredFile, announcement: Option<&Receipt>) -> Value {
+    let mut description = file.json();
+    if let Some(announcement) = announcement {
+        description["receipt"] = receipt(announcement);
     }
-    shown
+    description
 }
 
 pub(super) fn json_of(status: StatusCode, body: Body) -> Response {
@@ -197,23 +197,23 @@ pub(super) fn json_of(status: StatusCode, body: Body) -> Response {
     (status, headers, body).into_response()
 }
 
-fn location(what: &str, id: impl std::fmt::Display) -> HeaderValue {
-    HeaderValue::try_from(format!("/v1/{what}/{id}")).expect("ids are plain text")
+fn location(collection: &str, id: impl std::fmt::Display) -> HeaderValue {
+    HeaderValue::try_from(format!("/v1/{collection}/{id}")).expect("ids are plain text")
 }
 
-/// What a client says of a file, as it is kept.
-pub(super) fn about(name: &str, media_type: &str) -> FileMetadata {
+/// Builds sanitized metadata from the name and media type that a client sent.
+pub(super) fn about/*=>file_metadata*/(name: &str, media_type: &str) -> FileMetadata {
     let is_type = media_type.contains('/') && media_type.len() <= 255 && HeaderValue::from_str(media_type).is_ok();
     let media_type = if is_type { media_type } else { OCTETS };
     FileMetadata { name: cleaned(name), media_type: media_type.to_owned(), ..FileMetadata::default() }
 }
 
-/// Whom the answer waits for, as with events.
-fn handling(asked: &RequestContext) -> Result<HandledWait, Problem> {
-    let timeout = asked.duration("timeout", TIMEOUT_MAX)?.map_or(0, |timeout| timeout.as_millis());
-    let groups = asked.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
+/// Parses `ack`, `groups` and `timeout`, which work as for publishing events.
+fn handling(context: &RequestContext) -> Result<HandledWait, Problem> {
+    let timeout = context.duration("timeout", TIMEOUT_MAX)?.map_or(0, |timeout| timeout.as_millis());
+    let groups = context.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
     Ok(HandledWait {
-        ack: ack(asked.get("ack"))?,
+        ack: ack(context.get("ack"))?,
         groups: groups.map(str::to_owned).collect(),
         timeout_ms: u32::try_from(timeout).unwrap_or(u32::MAX),
     })

@@ -17,13 +17,13 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// Refuses a request that its service could take for one to another host than this node has.
+/// Rejects a request with a missing or ambiguous host, which the service might interpret differently from this node.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT`. Source: RFC 9112 §3.2.
+/// Returns `INVALID_ARGUMENT`. Source: RFC 9112 §3.2.
 pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Error> {
     match headers.get_all(HOST).iter().count() {
-        // Others may leave it out: HTTP/2 has its authority, and HTTP/1.0 knows no hosts.
+        // Only HTTP/1.1 requires the header: HTTP/2 has `:authority`, and it is optional in HTTP/1.0.
         0 if version == Version::HTTP_11 => Err(error(
             ErrorCode::InvalidArgument,
             "the request has no host, which HTTP/1.1 requires: send a Host header",
@@ -33,20 +33,20 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
     }
 }
 
-/// The head of a client's request as its service gets it. `hops`: how often it will have gone through Weft;
-/// `switches`: it asks for another protocol.
+/// Rewrites a client's request headers for the service. `hops` is the number of passes through Weft, including this
+/// one. `switches` is true for a protocol upgrade.
 pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops: u32, switches: bool) -> HttpRequest {
     let request::Parts { method, uri, version, mut headers, extensions, .. } = head;
     strip_hop_by_hop(&mut headers, switches);
     remove_trusted_headers(&mut headers);
-    // Over HTTP/2, or in a whole URI, the authority is what counts.
+    // The authority of an HTTP/2 request or an absolute URI overrides `Host`.
     if let Some(authority) = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
         headers.insert(HOST, authority);
     }
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         add(&mut headers, COOKIE, "; ", None);
     }
-    // Without TLS here, a proxy that had it may say so.
+    // On a plaintext connection, the URI's scheme can show that an earlier proxy terminated TLS.
     let is_encrypted = extensions.get() == Some(&Scheme::HTTPS);
     let scheme = if is_encrypted { "https" } else { uri.scheme_str().unwrap_or("http") };
     let host = headers.get(HOST).cloned();
@@ -61,7 +61,7 @@ pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops:
         add(&mut headers, FORWARDED_FOR, ", ", HeaderValue::try_from(ip.to_string()).ok());
         add(&mut headers, FORWARDED, ", ", HeaderValue::try_from(forwarded).ok());
     }
-    // A balancer in front of the nodes knows better.
+    // Keep the values set by a load balancer in front of the node.
     if let Some(host) = host {
         headers.entry(FORWARDED_HOST).or_insert(host);
     }
@@ -72,8 +72,8 @@ pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops:
     if let Ok(scheme) = scheme {
         headers.entry(FORWARDED_PROTO).or_insert(scheme);
     }
-    let way = if version == Version::HTTP_2 { "2 weft" } else { "1.1 weft" };
-    add(&mut headers, VIA, ", ", Some(HeaderValue::from_static(way)));
+    let via = if version == Version::HTTP_2 { "2 weft" } else { "1.1 weft" };
+    add(&mut headers, VIA, ", ", Some(HeaderValue::from_static(via)));
     headers.insert(hops::NAME, hops::write(hops));
     let path = uri.path_and_query().map(|path| Uri::from(path.clone()));
     let mut request = http::Request::new(());
@@ -85,7 +85,7 @@ pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops:
     HttpRequest(request)
 }
 
-/// Makes one header of all that have this name, with `more` at the end.
+/// Joins all values of the header `name` into one, and appends `more`.
 fn add(headers: &mut HeaderMap, name: HeaderName, between: &str, more: Option<HeaderValue>) {
     let mut values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
     let joined = match &more {
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_for_a_connection_stays_and_the_way_is_told() {
+    fn strips_hop_by_hop_and_adds_forwarding_headers() {
         let request = Request::builder()
             .version(Version::HTTP_2)
             .uri("https://shop.example/cart?x=1")
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_within_tls_is_said_to_have() {
+    fn tls_request_is_forwarded_as_https() {
         let request = Request::builder().uri("/cart").extension(Scheme::HTTPS).body(()).expect("a head");
         let HttpRequest(sent) = to_service(request.into_parts().0, None, 1, false);
         assert_eq!(sent.headers()[FORWARDED_PROTO], "https");

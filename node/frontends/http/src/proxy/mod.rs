@@ -28,97 +28,97 @@ use weft_net::http1::InterimResponses;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
 
-/// What the client calls itself.
+/// The client's self-reported name.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");
 use super::body::broken as broken_body;
 
-/// "true": the request may run more than once, whatever its method is.
+/// If `true`, the request may be retried even if it may have run, whatever its method.
 const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
 
 /// The proxy for HTTP services.
 pub(super) struct Proxy {
     pub(super) calls: CallProxy<Http1Pool>,
-    /// Where WebSockets run.
+    /// Runs upgraded connections, such as WebSockets.
     pub(super) tasks: Tasks,
 }
 
 impl Proxy {
-    /// Brings requests that a service takes there, and all others to `routes`.
+    /// Returns a router that proxies requests for users' services, and passes all others to `routes`.
     pub(super) fn in_front_of(self, routes: Router) -> Router {
-        // As one service: the router would add to a service's answers what its own routes say of themselves.
+        // A fallback service, because a route would add axum's own headers to the responses of users' services.
         Router::new().fallback_service(Front { proxy: Arc::new(self), routes })
     }
 
-    /// The service that takes a request; none: it is for the node itself.
+    /// Finds the service that a request is for. Returns `None` if it is for the node itself.
     async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
         match self.calls.find(uri, headers) {
-            // A tunnel nobody has here.
+            // CONNECT tunnels are not supported.
             _ if method == Method::CONNECT => Ok(None),
             None if !names::is_own_path(uri.path()) => Box::pin(self.calls.find_newest(uri, headers)).await,
             found => Ok(found),
         }
     }
 
-    async fn serve(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
+    async fn serve/*=>forward*/(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
-        let asked = ProxyOptions::read(&head.headers, &head.method)?;
+        let options = ProxyOptions::read(&head.headers, &head.method)?;
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
-        let wanted = upgrade::want(&mut head).map(|(client, said)| {
-            body = said;
+        let pending_upgrade = upgrade::want(&mut head).map(|(client, upgraded_body)| {
+            body = upgraded_body;
             client
         });
         let interim = head.extensions.remove::<InterimResponses>();
         self.calls.restrict_to_feature_level(&mut head.extensions);
-        let head = head::to_service(head, caller.remote, asked.hops + 1, wanted.is_some());
+        let head = head::to_service(head, caller.remote, options.hops + 1, pending_upgrade.is_some());
         let broken = Arc::<Mutex<Option<Problem>>>::default();
-        let noted = broken.clone();
-        let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
+        let recorded = broken.clone();
+        let body = body.map_err(move |error| *recorded.lock() = Some(broken_body(&error)));
         let calls = self.calls.clone();
         let method = head.0.method().as_str();
         let target = weft_cluster::route::CallTarget { service: &found.service, method, path: head.0.uri().path() };
-        // A WebSocket is meant to stay.
-        let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &target))?;
-        let deadline = asked.deadline.or_else(default);
+        // Upgraded connections are long-lived, so the service's default timeout does not apply.
+        let default = || pending_upgrade.is_none().then(|| calls.default_deadline(&found.namespace, &target))?;
+        let deadline = options.deadline.or_else(default);
         let work = |mut client: HttpResponseSink| async move {
             if let Some(queue) = interim {
                 client.forward_interim(queue);
             }
             let call = CallSpec {
                 caller,
-                client: &asked.client,
+                client: &options.client,
                 namespace: &found.namespace,
                 service: &found.service,
                 method: head.0.method().as_str(),
                 deadline,
-                idempotent: asked.idempotent,
+                idempotent: options.idempotent,
                 once: false,
                 key: found.key,
-                hops: asked.hops,
+                hops: options.hops,
             };
             // Pinned, so that the branches below do not each hold a copy of it.
-            let carried = pin!(calls.carry(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client));
-            let ended = match deadline {
-                Some(deadline) => timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(CallError::late())),
-                None => carried.await,
+            let proxied = pin!(calls.carry(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client));
+            let outcome = match deadline {
+                Some(deadline) => timeout_at(deadline, proxied).await.unwrap_or_else(|_| Err(CallError::late())),
+                None => proxied.await,
             };
-            calls.metrics().ended(&ended);
-            ended
+            calls.metrics().ended(&outcome);
+            outcome
         };
-        let answer = weft_mesh::answer(work).await;
-        let mut answer = answer.map_err(|failure| broken.lock().take().unwrap_or_else(|| refusal(failure)))?;
-        let switches = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        weft_mesh::strip_hop_by_hop(answer.headers_mut(), switches);
-        Ok(match wanted {
-            Some(client) => client.answer(answer, &self.tasks),
-            None => answer.map(Body::new),
+        let response = weft_mesh::answer(work).await;
+        let mut response = response.map_err(|failure| broken.lock().take().unwrap_or_else(|| refusal(failure)))?;
+        let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        weft_mesh::strip_hop_by_hop(response.headers_mut(), switches);
+        Ok(match pending_upgrade {
+            Some(client) => client.answer(response, &self.tasks),
+            None => response.map(Body::new),
         })
     }
 }
 
-/// The proxy before the node's own routes.
+/// A service that tries the proxy first, then the node's own routes.
 #[derive(Clone)]
-struct Front {
+struct Front/*=>ProxyService*/ {
     /// Shared, because the router clones its service for each request, and cloning `Tasks` takes locks.
     proxy: Arc<Proxy>,
     routes: Router,
@@ -139,14 +139,14 @@ impl Service<Request> for Front {
             match proxy.find(request.method(), request.uri(), request.headers()).await {
                 Ok(Some(found)) => Ok(proxy.serve(found, request).await.unwrap_or_else(IntoResponse::into_response)),
                 Ok(None) => routes.oneshot(request).await,
-                Err(refusal) => Ok(Problem::from(refusal).into_response()),
+                Err(error) => Ok(Problem::from(error).into_response()),
             }
         })
     }
 }
 
-/// What the client is told that gets no answer of the instance's.
-fn refusal(failure: CallError) -> Problem {
+/// Converts a call that failed without a response from the instance into problem details.
+fn refusal/*=>to_problem*/(failure: CallError) -> Problem {
     match failure {
         CallError::Failed(failed) if failed.error.code() == ErrorCode::OutcomeUnknown => {
             Problem::from(failed.error).with_status(StatusCode::BAD_GATEWAY)
@@ -156,7 +156,7 @@ fn refusal(failure: CallError) -> Problem {
             let error = error(ErrorCode::OutcomeUnknown, "the instance aborted the request");
             Problem::from(error).with_status(StatusCode::BAD_GATEWAY)
         }
-        // If the client is still there, its body has stopped, and has not said why.
+        // A client that can still receive this has stopped sending its body.
         CallError::Gone => {
             let message = "the request body is incomplete";
             Problem::of_http(StatusCode::REQUEST_TIMEOUT, message)
@@ -164,7 +164,7 @@ fn refusal(failure: CallError) -> Problem {
     }
 }
 
-/// What a request says to the nodes on its way.
+/// The options that a request sets for the proxy through `weft-*` headers.
 struct ProxyOptions {
     deadline: Option<Instant>,
     idempotent: bool,
@@ -179,7 +179,7 @@ impl ProxyOptions {
             "" => None,
             time => {
                 let wrong = |_| invalid(format!("{HTTP_TIMEOUT} is {time:?}: use a duration such as 5s or 250ms"));
-                // More than a clock holds is no deadline to speak of.
+                // A timeout that overflows `Instant` is treated as no deadline.
                 Instant::now().checked_add(humantime::parse_duration(time).map_err(wrong)?)
             }
         };

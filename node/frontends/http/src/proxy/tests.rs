@@ -1,4 +1,4 @@
-//! Requests of clients to an HTTP service, through a node.
+//! Tests of the proxy for HTTP services.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -16,17 +16,17 @@ use weft_mesh::testing::{MeshTestNode, pair};
 
 use super::Proxy;
 
-/// What a node serves.
+/// Builds a node's router, with a stub for Weft's own routes.
 fn routes(node: &MeshTestNode<Http1Pool>) -> Router {
     let own = Router::new().fallback(|| async { "Weft's own" });
     Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own)
 }
 
-async fn ask(routes: &Router, request: http::request::Builder, body: &'static str) -> (StatusCode, String) {
+async fn ask/*=>send*/(routes: &Router, request: http::request::Builder, body: &'static str) -> (StatusCode, String) {
     let request = request.body(Body::from(body)).expect("a request");
-    let Ok(answer) = routes.clone().oneshot(request).await;
-    let (head, body) = answer.into_parts();
-    let body = body.collect().await.expect("a whole answer").to_bytes();
+    let Ok(response) = routes.clone().oneshot(request).await;
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.expect("a complete body").to_bytes();
     (head.status, String::from_utf8(body.into()).expect("text"))
 }
 
@@ -49,8 +49,8 @@ async fn requests_to_a_host_go_to_its_service() {
         (to("shop.example", "/").header("host", "other.example"), 400, "has 2 hosts"),
         (to("shop.example", "/").header("weft-timeout", "soon"), 400, "INVALID_ARGUMENT"),
     ] {
-        let (answered, problem) = ask(&routes, request, "").await;
-        assert_eq!(answered, status, "{problem}");
+        let (actual, problem) = ask(&routes, request, "").await;
+        assert_eq!(actual, status, "{problem}");
         assert!(problem.contains(code), "{problem}");
     }
 }
@@ -64,7 +64,7 @@ async fn a_request_without_a_deadline_has_the_timeout_of_its_service() {
     assert!(status == StatusCode::GATEWAY_TIMEOUT && problem.contains("DEADLINE"), "{status}: {problem}");
 }
 
-/// A connection to what a node serves.
+/// Opens an in-memory HTTP/1.1 connection to `routes`.
 fn connect(routes: Router) -> tokio::io::DuplexStream {
     let (client, io) = tokio::io::duplex(1 << 16);
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
@@ -77,40 +77,40 @@ fn connect(routes: Router) -> tokio::io::DuplexStream {
 }
 
 #[tokio::test]
-async fn chunks_that_are_none_are_the_clients_fault() {
+async fn malformed_chunks_get_bad_request() {
     let (net, near, _far) = pair::<Http1Pool>(2).await;
     let _seen = serve(&net, 80);
     let routes = routes(&near);
     let mut client = connect(routes);
-    let ask = b"POST /x HTTP/1.1\r\nhost: shop.example\r\ntransfer-encoding: chunked\r\n\r\nno number\r\n";
-    client.write_all(ask).await.expect("sent");
+    let request = b"POST /x HTTP/1.1\r\nhost: shop.example\r\ntransfer-encoding: chunked\r\n\r\nno number\r\n";
+    client.write_all(request).await.expect("sent");
     let mut status = [0; 12];
-    client.read_exact(&mut status).await.expect("an answer");
+    client.read_exact(&mut status).await.expect("a response");
     assert_eq!(status.escape_ascii().to_string(), "HTTP/1.1 400");
 }
 
 #[tokio::test]
-async fn what_came_before_an_answer_broke_is_passed_on() {
-    for (answer, begins, ends) in [
+async fn truncated_response_is_forwarded_up_to_the_break() {
+    for (response, begins, ends) in [
         ("content-length: 10\r\n\r\nhalf", "HTTP/1.1 200 ", "\r\n\r\nhalf"),
         ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", "HTTP/1.1 200 ", "half\r\n"),
         ("transfer-encoding: chunked\r\n\r\n", "HTTP/1.1 502 ", ""),
     ] {
         let (net, _near, far) = pair::<Http1Pool>(2).await;
-        let mut taken = net.take(80);
+        let mut incoming = net.take(80);
         let mut client = connect(routes(&far));
         let request = b"POST / HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n";
-        client.write_all(request).await.expect("there is room");
-        let mut instance = taken.recv().await.expect("a connection");
-        let mut asked = Vec::new();
-        while !asked.ends_with(b"\r\n\r\n") {
-            asked.push(instance.read_u8().await.expect("a request"));
+        client.write_all(request).await.expect("sent");
+        let mut instance = incoming.recv().await.expect("a connection");
+        let mut received = Vec::new();
+        while !received.ends_with(b"\r\n\r\n") {
+            received.push(instance.read_u8().await.expect("a request"));
         }
-        instance.write_all(format!("HTTP/1.1 200 OK\r\n{answer}").as_bytes()).await.expect("there is room");
+        instance.write_all(format!("HTTP/1.1 200 OK\r\n{response}").as_bytes()).await.expect("sent");
         drop(instance);
         let mut got = String::new();
         client.read_to_string(&mut got).await.expect("text");
-        assert!(got.starts_with(begins) && got.ends_with(ends), "{answer:?}: {got:?}");
+        assert!(got.starts_with(begins) && got.ends_with(ends), "{response:?}: {got:?}");
     }
 }
 
@@ -120,19 +120,19 @@ async fn websockets_pass() {
     let _seen = serve(&net, 80);
     let routes = routes(&near);
     let mut client = connect(routes);
-    let ask = b"GET /chat HTTP/1.1\r\nhost: shop.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
-    client.write_all(ask).await.expect("sent");
+    let request = b"GET /chat HTTP/1.1\r\nhost: shop.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
+    client.write_all(request).await.expect("sent");
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(client.read_u8().await.expect("a head"));
     }
     let head = String::from_utf8(head).expect("text").to_ascii_lowercase();
     assert!(head.starts_with("http/1.1 101 ") && head.contains("upgrade: websocket"), "{head}");
-    for said in [b"ping", b"pong"] {
-        client.write_all(said).await.expect("sent");
-        let mut heard = [0; 4];
-        client.read_exact(&mut heard).await.expect("heard");
-        assert_eq!(&heard, said);
+    for message in [b"ping", b"pong"] {
+        client.write_all(message).await.expect("sent");
+        let mut echo = [0; 4];
+        client.read_exact(&mut echo).await.expect("an echo");
+        assert_eq!(&echo, message);
     }
     client.shutdown().await.expect("an end");
     assert_eq!(client.read(&mut [0]).await.expect("an end"), 0, "the instance ends it, too");

@@ -18,15 +18,17 @@ use weft_mesh::PendingResponse;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 << 10;
 
-/// A client that wants to speak another protocol.
-pub(super) struct Wanted {
+/// A client connection that has requested an upgrade and awaits the instance's response.
+pub(super) struct Wanted/*=>PendingUpgrade*/ {
     connection: OnUpgrade,
     opened: oneshot::Sender<ReadHalf<TokioIo<Upgraded>>>,
 }
 
-/// Whether a request asks for another protocol, as a WebSocket is one. HTTP itself is none: a client could speak past this node with
-/// it, to any path of the instance. And a body that comes first would be taken for what is said.
-fn is_asked(version: Version, headers: &HeaderMap) -> bool {
+/// Whether a request is an upgrade that may be proxied.
+///
+/// Upgrades to HTTP or TLS are excluded, because the client could then bypass this node's routing and reach any path of
+/// the instance. Requests with a body are excluded, because the body would be mistaken for data of the new protocol.
+fn is_asked/*=>is_upgrade*/(version: Version, headers: &HeaderMap) -> bool {
     let words = |name| {
         let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).map(|word| word.trim().to_ascii_lowercase())
@@ -41,41 +43,43 @@ fn is_asked(version: Version, headers: &HeaderMap) -> bool {
         && words(CONNECTION).any(|word| word == "upgrade")
 }
 
-/// The client's end of a request that asks for another protocol, and the body of its call: what the client says once it is open.
-pub(super) fn want(head: &mut request::Parts) -> Option<(Wanted, Body)> {
+/// If the request is an upgrade, returns its pending connection and the body for the call. That body yields the
+/// client's data once the upgrade completes.
+pub(super) fn want/*=>intercept*/(head: &mut request::Parts) -> Option<(Wanted, Body)> {
     if !is_asked(head.version, &head.headers) {
         return None;
     }
     let connection = head.extensions.remove::<OnUpgrade>()?;
     let (opened, read) = oneshot::channel();
-    let said = stream::once(read).filter_map(|read| async { read.ok() });
-    let said = said.flat_map(|read| ReaderStream::with_capacity(read, READ_BYTES));
-    Some((Wanted { connection, opened }, Body::from_stream(said)))
+    let data = stream::once(read).filter_map(|read| async { read.ok() });
+    let data = data.flat_map(|read| ReaderStream::with_capacity(read, READ_BYTES));
+    Some((Wanted { connection, opened }, Body::from_stream(data)))
 }
 
 impl Wanted {
-    /// The instance's answer; if it has agreed, the connection carries what both say until one of them ends it.
-    pub(super) fn answer(self, answer: http::Response<PendingResponse>, tasks: &Tasks) -> Response {
-        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return answer.map(Body::new);
+    /// Returns the instance's response. If it accepts the upgrade, spawns a task that relays data until either side
+    /// closes.
+    pub(super) fn answer/*=>respond*/(self, response: http::Response<PendingResponse>, tasks: &Tasks) -> Response {
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return response.map(Body::new);
         }
-        let (head, said) = answer.into_parts();
-        tasks.spawn("http upgrade", self.talk(said));
+        let (head, body) = response.into_parts();
+        tasks.spawn("http upgrade", self.talk(body));
         Response::from_parts(head, Body::empty())
     }
 
-    async fn talk(self, mut said: PendingResponse) {
+    async fn talk/*=>relay*/(self, mut body: PendingResponse) {
         let Ok(connection) = self.connection.await else { return };
         let (read, mut write) = tokio::io::split(TokioIo::new(connection));
-        // The call that reads it is in `said`.
+        // `body` owns the call, which reads the client's data from this half while it is polled.
         let _ = self.opened.send(read);
-        while let Some(Ok(frame)) = said.frame().await {
+        while let Some(Ok(frame)) = body.frame().await {
             let data: Bytes = frame.into_data().unwrap_or_default();
             if write.write_all(&data).await.is_err() || write.flush().await.is_err() {
                 return;
             }
         }
-        // Who has gone needs no end.
+        // If this fails, the client has already disconnected.
         let _ = write.shutdown().await;
     }
 }
@@ -88,18 +92,18 @@ mod tests {
 
     #[test]
     fn other_protocols_pass_and_http_does_not() {
-        let asked = |headers: &[(HeaderName, &'static str)]| {
+        let upgrades = |headers: &[(HeaderName, &'static str)]| {
             let headers = headers.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value)));
             is_asked(Version::HTTP_11, &headers.collect())
         };
         let connection = (CONNECTION, "keep-alive, Upgrade");
-        assert!(asked(&[connection.clone(), (UPGRADE, "WebSocket")]));
-        assert!(asked(&[connection.clone(), (UPGRADE, "echo"), (CONTENT_LENGTH, "0")]));
-        assert!(!asked(&[(UPGRADE, "websocket")]), "it is not for this connection");
+        assert!(upgrades(&[connection.clone(), (UPGRADE, "WebSocket")]));
+        assert!(upgrades(&[connection.clone(), (UPGRADE, "echo"), (CONTENT_LENGTH, "0")]));
+        assert!(!upgrades(&[(UPGRADE, "websocket")]), "the Connection header does not list the upgrade");
         for protocol in ["h2c", "websocket, H2C", "HTTP/2.0", "TLS/1.2"] {
-            assert!(!asked(&[connection.clone(), (UPGRADE, protocol)]), "{protocol}");
+            assert!(!upgrades(&[connection.clone(), (UPGRADE, protocol)]), "{protocol}");
         }
-        assert!(!asked(&[connection.clone(), (UPGRADE, "echo"), (CONTENT_LENGTH, "5")]));
-        assert!(!asked(&[connection, (UPGRADE, "echo"), (TRANSFER_ENCODING, "chunked")]));
+        assert!(!upgrades(&[connection.clone(), (UPGRADE, "echo"), (CONTENT_LENGTH, "5")]));
+        assert!(!upgrades(&[connection, (UPGRADE, "echo"), (TRANSFER_ENCODING, "chunked")]));
     }
 }

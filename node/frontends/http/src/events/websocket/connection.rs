@@ -15,44 +15,44 @@ use weft_proto::v1::Error;
 
 use crate::body::reserve;
 
-/// A client is asked so often whether it is there. Proxies end what is silent, too.
+/// The interval between pings, which detect dead clients and stop proxies from closing an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
-/// One that has said nothing for so long has gone.
+/// A client that sends nothing for this long, not even a pong, is considered dead.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// One that does not take an event for so long is cut off.
+/// A client that does not read a frame within this time is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may take to hear that it is over.
+/// The time limit for each step of closing a connection.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of one frame of a client; one that has twice as many is not read to its end.
+/// The maximum size of a client's frame. Up to twice this size is read, so that the client gets a descriptive error.
 const FRAME_BYTES_MAX: usize = 256 << 10;
-/// Bytes of the reason for an end. Source: RFC 6455 §5.5, without the code.
+/// The maximum size of a close reason: a control frame's 125 bytes (RFC 6455 §5.5) minus the status code.
 const REASON_BYTES_MAX: usize = 123;
 
-/// What the extractor says of a request.
+/// The result of axum's WebSocket extractor.
 pub(super) type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 
-/// The upgrade that a request wants.
+/// Returns the request's upgrade, with frame size limits applied.
 ///
 /// # Errors
-/// 400: it wants none.
-pub(super) fn wanted(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
-    let wrong = |wrong: WebSocketUpgradeRejection| {
-        let message = format!("this path requires WebSocket: {}", wrong.body_text());
+/// Returns 400 if the request is not a WebSocket handshake.
+pub(super) fn wanted/*=>require_upgrade*/(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
+    let reject = |rejection: WebSocketUpgradeRejection| {
+        let message = format!("this path requires WebSocket: {}", rejection.body_text());
         Problem::of_http(StatusCode::BAD_REQUEST, message)
     };
-    Ok(upgrade.map_err(wrong)?.max_message_size(2 * FRAME_BYTES_MAX).max_frame_size(2 * FRAME_BYTES_MAX))
+    Ok(upgrade.map_err(reject)?.max_message_size(2 * FRAME_BYTES_MAX).max_frame_size(2 * FRAME_BYTES_MAX))
 }
 
-/// Why a connection is over.
-pub(super) enum End {
+/// The reason for closing a connection.
+pub(super) enum End/*=>CloseReason*/ {
     /// The client sent a close frame that reports no error.
     Closed,
     /// The client is unreachable, vanished without a close frame, or reported an error in it.
     Gone,
     /// The node is shutting down.
-    Leaving,
+    Leaving/*=>ShuttingDown*/,
     /// The client is sent this error.
-    Wrong(Box<Problem>),
+    Wrong/*=>Failed*/(Box<Problem>),
 }
 
 impl From<Problem> for End {
@@ -67,16 +67,16 @@ impl From<Error> for End {
     }
 }
 
-/// Where frames to the client go.
-pub(super) struct Out {
+/// The sending half of a connection.
+pub(super) struct Out/*=>FrameWriter*/ {
     sink: SplitSink<WebSocket, Message>,
-    /// What waits for the client.
+    /// Memory reserved for data that the client has not yet read.
     grant: MemoryGrant,
     ping_at: Instant,
 }
 
-/// Where those of the client come from.
-pub(super) struct In(SplitStream<WebSocket>);
+/// The receiving half of a connection.
+pub(super) struct In/*=>FrameReader*/(SplitStream<WebSocket>);
 
 pub(super) fn split(socket: WebSocket, grant: MemoryGrant) -> (Out, In) {
     let (sink, stream) = socket.split();
@@ -84,7 +84,7 @@ pub(super) fn split(socket: WebSocket, grant: MemoryGrant) -> (Out, In) {
 }
 
 impl Out {
-    /// When there is to be a ping.
+    /// Returns when the next ping is due.
     pub(super) fn ping_at(&self) -> Instant {
         self.ping_at
     }
@@ -97,14 +97,15 @@ impl Out {
         self.write(Message::Ping(Bytes::new())).await
     }
 
-    /// Sends a document of JSON, and waits until the connection takes it. `more`: bytes that wait for the client beside it.
-    pub(super) async fn send(&mut self, document: Vec<u8>, more: usize) -> Result<(), End> {
-        reserve(&mut self.grant, document.len() + more)?;
+    /// Sends a JSON document and waits until it is written. `queued_bytes` is the other data waiting for this client,
+    /// which is reserved too.
+    pub(super) async fn send(&mut self, document: Vec<u8>, queued_bytes: usize) -> Result<(), End> {
+        reserve(&mut self.grant, document.len() + queued_bytes)?;
         let text = String::from_utf8(document).expect("JSON is written as UTF-8");
         self.write(Message::text(text)).await
     }
 
-    /// Tells the client why it is over, and closes.
+    /// Closes the connection, and sends the client the reason if it is still reachable.
     pub(super) async fn close(mut self, end: End) {
         let (code, reason) = match end {
             End::Closed | End::Gone => {
@@ -114,16 +115,16 @@ impl Out {
             }
             End::Leaving => (close_code::AWAY, "this node is stopping: reconnect to another node".to_owned()),
             End::Wrong(problem) => {
-                let shown = problem.json();
-                let frame = serde_json::json!({"type": "problem", "problem": shown});
+                let details = problem.json();
+                let frame = serde_json::json!({"type": "problem", "problem": details});
                 if timeout(CLOSE_TIMEOUT, self.send(frame.to_string().into(), 0)).await.is_err() {
                     return;
                 }
-                (code(problem.status()), shown["detail"].as_str().unwrap_or_default().to_owned())
+                (code(problem.status()), details["detail"].as_str().unwrap_or_default().to_owned())
             }
         };
         let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
-        // Who does not take it has gone.
+        // If this fails, the client has already disconnected.
         let _ = timeout(CLOSE_TIMEOUT, self.write(Message::Close(Some(CloseFrame { code, reason })))).await;
     }
 
@@ -133,7 +134,7 @@ impl Out {
     }
 }
 
-/// What WebSocket has for an HTTP status. Source: RFC 6455 §7.4.1, and IANA's registry of codes.
+/// Maps an HTTP status to a WebSocket close code. Source: RFC 6455 §7.4.1, and IANA's registry of codes.
 fn code(status: StatusCode) -> u16 {
     match status {
         StatusCode::PAYLOAD_TOO_LARGE => close_code::SIZE,
@@ -150,10 +151,10 @@ fn reports_error(code: u16) -> bool {
 }
 
 impl In {
-    /// The next frame with something in it.
+    /// Returns the payload of the next text or binary frame.
     ///
     /// # Errors
-    /// The client has gone, or sends too much at once.
+    /// Fails if the client has closed the connection or is unreachable, or if the frame is too large.
     pub(super) async fn next(&mut self) -> Result<Bytes, End> {
         loop {
             let data = match timeout(SILENCE_MAX, self.0.next()).await {

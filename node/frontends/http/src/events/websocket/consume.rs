@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::json;
@@ -26,17 +26,17 @@ use crate::events::accept::Accepted;
 use crate::events::consume::{self, Ack, Extend, Nack};
 use crate::request::{RequestContext, invalid};
 
-/// Events that may be with the client, not settled, where it names no number, and at most.
+/// The default and maximum number of unsettled events that a client may hold.
 const CREDIT_DEFAULT: u32 = 100;
 const CREDIT_MAX: u32 = 10_000;
 
-/// Events whose ack deadline has passed are looked for so often.
+/// The interval between checks for events whose ack deadline has passed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a client says.
+/// A frame from the client.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-enum Told {
+enum Told/*=>ClientFrame*/ {
     Ack(Ack),
     Nack(Nack),
     Extend(Extend),
@@ -46,26 +46,26 @@ enum Told {
     },
 }
 
-/// Answers what is wrong with a status; then the protocol changes.
+/// Opens the subscription and upgrades the connection. Errors before the upgrade are returned as HTTP statuses.
 pub(in crate::events) async fn consume(
-    With(node): With<Events>,
-    asked: RequestContext,
+    State(node): State<Events>,
+    context: RequestContext,
     upgrade: Upgrade,
 ) -> Result<Response, Problem> {
     let upgrade = connection::wanted(upgrade)?;
-    asked.takes(&["accept", "credit", "filter", "namespace", "start"])?;
-    let accepted = Accepted::of_consumer(&node, &asked)?;
-    let credit = asked.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
-    let open = SubscribeOpen { credit: credit.into(), ..consume::open(&asked)? };
-    let (frames, opened) = SessionFrames::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+    context.takes(&["accept", "credit", "filter", "namespace", "start"])?;
+    let accepted = Accepted::of_consumer(&node, &context)?;
+    let credit = context.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
+    let open = SubscribeOpen { credit: credit.into(), ..consume::open(&context)? };
+    let (frames, opened) = SessionFrames::open(node.consumers.opener(), context.caller.clone(), open).await?;
     let held = Held::new(Duration::from_millis(opened.ack_deadline_ms.into()));
     let topic = opened.topic.map_or(0, |topic| topic.id);
-    let consumer = Consumer { group: asked.group(), topic, accepted, held };
+    let consumer = Consumer { group: context.group(), topic, accepted, held };
     let grant = node.memory.grant();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let (requests, mut responses) = frames.apart();
-        let (mut out, heard) = connection::split(socket, grant);
-        let (end, has_crashed) = consumer.serve(&mut out, heard, &requests, &mut responses).await;
+        let (mut out, reader) = connection::split(socket, grant);
+        let (end, has_crashed) = consumer.serve(&mut out, reader, &requests, &mut responses).await;
         let leave = async move {
             if has_crashed {
                 abandon(requests).await;
@@ -75,25 +75,25 @@ pub(in crate::events) async fn consume(
     }))
 }
 
-/// What is known of a client.
+/// The state of one WebSocket consumer.
 struct Consumer {
     group: GroupName,
     /// The id of the group's topic.
     topic: u32,
     accepted: Accepted,
-    held: Held,
+    held/*=>unacked*/: Held,
 }
 
 impl Consumer {
     /// Relays in both directions. Returns why that ended, and whether the client is at fault.
-    async fn serve(
+    async fn serve/*=>relay*/(
         &self,
         out: &mut Out,
-        heard: In,
+        reader: In,
         requests: &SessionRequests,
         responses: &mut SessionResponses,
     ) -> (End, bool) {
-        let mut listening = pin!(self.listen(heard, requests));
+        let mut listening = pin!(self.listen(reader, requests));
         let Err(end) = tokio::select! {
             ended = &mut listening => ended,
             Err(end) = self.send(out, responses) => match end {
@@ -107,7 +107,7 @@ impl Consumer {
         (end, has_crashed)
     }
 
-    /// Sends what the session has, until it ends.
+    /// Forwards the session's deliveries and ack results to the client, until either fails.
     async fn send(&self, out: &mut Out, responses: &mut SessionResponses) -> Result<Infallible, End> {
         loop {
             let response = tokio::select! {
@@ -145,69 +145,72 @@ impl Consumer {
         Ok(())
     }
 
-    /// Has others take the place of events that the client has forgotten.
-    async fn renew(&self, requests: &SessionRequests) -> Result<Infallible, End> {
+    /// Periodically returns the credit of events whose ack deadline has passed, so that a client that never settles
+    /// them does not stall.
+    async fn renew/*=>reclaim_credit*/(&self, requests: &SessionRequests) -> Result<Infallible, End> {
         loop {
             sleep(EXPIRY_INTERVAL).await;
             tell(requests, Request::Credit(self.held.expire())).await;
         }
     }
 
-    /// Tells the session what the client says, until that is wrong. Who says more than the session takes waits.
-    async fn listen(&self, mut heard: In, requests: &SessionRequests) -> Result<Infallible, End> {
+    /// Forwards the client's frames to the session, until one is invalid or the connection closes. A full session queue
+    /// applies backpressure.
+    async fn listen(&self, mut reader: In, requests: &SessionRequests) -> Result<Infallible, End> {
         let mut acks = 0;
         loop {
-            for request in self.read(&heard.next().await?, &mut acks)? {
+            for request in self.read(&reader.next().await?, &mut acks)? {
                 tell(requests, request).await;
             }
         }
     }
 
-    /// What a client's frame is for the session. What is settled makes room for as many events.
+    /// Converts a client's frame into requests for the session. Each settled event returns one credit.
     fn read(&self, text: &[u8], acks: &mut u64) -> Result<Vec<Request>, Problem> {
         const FORM: &str =
             r#"{"type": "ack" or "nack" or "extend", "tokens": ["..."]} or {"type": "credit", "events": 10}"#;
-        let told = serde_json::from_slice(text).map_err(|wrong| invalid(format!("a frame is not {FORM}: {wrong}")))?;
-        Ok(match told {
+        let frame = serde_json::from_slice(text).map_err(|error| invalid(format!("a frame is not {FORM}: {error}")))?;
+        Ok(match frame {
             Told::Ack(Ack { tokens, result }) => {
                 checks::ack_result(result.as_bytes())?;
-                let (ranges, room) = self.settle(&tokens)?;
+                let (ranges, credit) = self.settle(&tokens)?;
                 *acks += 1;
                 vec![
                     Request::Ack(AckFrame { request_id: *acks, ranges, result: result.into(), continued: false }),
-                    Request::Credit(room),
+                    Request::Credit(credit),
                 ]
             }
             Told::Nack(nack) => {
-                let (ranges, room) = self.settle(&nack.tokens)?;
-                vec![Request::Nack(nack.frame(ranges)), Request::Credit(room)]
+                let (ranges, credit) = self.settle(&nack.tokens)?;
+                vec![Request::Nack(nack.frame(ranges)), Request::Credit(credit)]
             }
             Told::Extend(Extend { tokens }) => {
-                let places = self.places(&tokens)?;
-                self.held.extend(&places);
-                vec![Request::Extend(ExtendFrame { ranges: ranges(places) })]
+                let positions = self.places(&tokens)?;
+                self.held.extend(&positions);
+                vec![Request::Extend(ExtendFrame { ranges: ranges(positions) })]
             }
             Told::Credit { events } => vec![Request::Credit(events.into())],
         })
     }
 
     fn settle(&self, tokens: &[String]) -> Result<(Vec<OffsetRange>, u64), Problem> {
-        let places = self.places(tokens)?;
-        let room = self.held.settle(&places);
-        Ok((ranges(places), room))
+        let positions = self.places(tokens)?;
+        let credit = self.held.settle(&positions);
+        Ok((ranges(positions), credit))
     }
 
-    fn places(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
+    fn places/*=>positions*/(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
         let mut named = read_tokens(tokens)?;
-        let places = named.remove(&(self.group.clone(), self.topic)).filter(|_| named.is_empty());
-        places.ok_or_else(|| {
+        let positions = named.remove(&(self.group.clone(), self.topic)).filter(|_| named.is_empty());
+        positions.ok_or_else(|| {
             invalid("the frame has no token, or a token of another group: send the tokens of the events")
         })
     }
 }
 
-/// A session that has ended says why itself.
-async fn tell(requests: &SessionRequests, frame: Request) {
+/// Sends `frame` to the session, unless it grants no credit. Failure is ignored, because an ended session reports its
+/// error on the response channel.
+async fn tell/*=>send_to_session*/(requests: &SessionRequests, frame: Request) {
     if frame != Request::Credit(0) {
         let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
     }
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_those_of_a_session() {
+    fn converts_client_frames_to_session_requests() {
         let delivery = Delivery { partition: 1, epoch: 2, offset: 7, dispatch: 3, ..Delivery::default() };
         let consumer = consumer("billing");
         let token = write_token(&consumer.group, consumer.topic, &delivery);
@@ -233,11 +236,11 @@ mod tests {
         let mut acks = 0;
         let mut read = |text: String| consumer.read(text.as_bytes(), &mut acks);
         consumer.held.give(place(&delivery));
-        // Said twice, it makes room once.
-        for (number, room) in [(1, 1), (2, 0)] {
+        // A repeated ack returns no further credit.
+        for (number, credit) in [(1, 1), (2, 0)] {
             let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into(), continued: false };
             let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "result": "paid"}}"#));
-            assert_eq!(found.ok(), Some(vec![Request::Ack(ack), Request::Credit(room)]));
+            assert_eq!(found.ok(), Some(vec![Request::Ack(ack), Request::Credit(credit)]));
         }
         let found = read(format!(r#"{{"type": "extend", "tokens": ["{token}"]}}"#));
         assert_eq!(found.ok(), Some(vec![Request::Extend(ExtendFrame { ranges })]));

@@ -1,4 +1,4 @@
-//! Clients that speak WebSocket, in front of a node of one.
+//! Tests of WebSocket clients against a single-node cluster.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -16,69 +16,69 @@ use crate::events::tests::{TIMEOUT, World};
 
 type Socket = WebSocketStream<DuplexStream>;
 
-async fn connect(world: &World, path: &str) -> Result<Socket, Error> {
+async fn connect(frontend: &World, path: &str) -> Result<Socket, Error> {
     let (client, server) = tokio::io::duplex(64 << 10);
-    let service = TowerToHyperService::new(world.router.clone());
+    let service = TowerToHyperService::new(frontend.router.clone());
     tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(server), service).with_upgrades());
     client_async(format!("ws://node{path}"), client).await.map(|(socket, _)| socket)
 }
 
 async fn next(socket: &mut Socket) -> Message {
-    timeout(TIMEOUT, socket.next()).await.expect("in time").expect("it goes on").expect("a frame")
+    timeout(TIMEOUT, socket.next()).await.expect("in time").expect("the connection is open").expect("a frame")
 }
 
-async fn hear(socket: &mut Socket) -> Value {
+async fn hear/*=>next_json*/(socket: &mut Socket) -> Value {
     serde_json::from_str(next(socket).await.to_text().expect("text")).expect("JSON")
 }
 
-/// The code and the reason with which a connection ends.
+/// Expects a close frame, and returns its code and reason.
 async fn ended(socket: &mut Socket) -> (u16, String) {
     match next(socket).await {
         Message::Close(Some(frame)) => (frame.code.into(), frame.reason.to_string()),
-        other => panic!("it goes on with {other:?}"),
+        other => panic!("expected a close frame, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn an_observer_gets_a_frame_for_each_event_and_goes_on_where_it_was() {
-    let world = World::start(1).await;
-    world.publish("a").await;
-    let mut socket = connect(&world, "/v1/topics/t/ws?from=earliest").await.expect("it is upgraded");
+async fn observer_gets_one_frame_per_event_and_resumes() {
+    let frontend = World::start(1).await;
+    frontend.publish("a").await;
+    let mut socket = connect(&frontend, "/v1/topics/t/ws?from=earliest").await.expect("it is upgraded");
     let first = hear(&mut socket).await;
     assert_eq!((&first["type"], &first["event"]["data"], &first["id"]), (&json!("event"), &json!("a"), &json!("0:1")));
-    world.publish("b").await;
+    frontend.publish("b").await;
     assert_eq!(hear(&mut socket).await["event"]["data"], "b");
     socket.close(None).await.expect("it is open");
-    let mut again = connect(&world, "/v1/topics/t/ws?from=0:1").await.expect("it is upgraded");
+    let mut again = connect(&frontend, "/v1/topics/t/ws?from=0:1").await.expect("it is upgraded");
     assert_eq!(hear(&mut again).await["event"]["data"], "b");
-    world.stop.cancel();
+    frontend.stop.cancel();
     assert_eq!(ended(&mut again).await, (1001, "this node is stopping: reconnect to another node".into()));
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_wrong_before_is_said_with_a_status() {
-    let world = World::start(1).await;
+async fn errors_before_upgrade_are_http_statuses() {
+    let frontend = World::start(1).await;
     for (path, status) in
         [("/v1/topics/none/ws", 404), ("/v1/topics/t/ws?form=1", 400), ("/v1/topics/t/groups/g/ws?credit=0", 400)]
     {
-        let refused = connect(&world, path).await.expect_err("it is refused");
-        assert!(matches!(&refused, Error::Http(answer) if answer.status() == status), "{path}: {refused}");
+        let error = connect(&frontend, path).await.expect_err("the handshake is rejected");
+        assert!(matches!(&error, Error::Http(response) if response.status() == status), "{path}: {error}");
     }
-    let (status, _, problem) = world.json("GET /v1/topics/t/ws", &[], "").await;
+    let (status, _, problem) = frontend.json("GET /v1/topics/t/ws", &[], "").await;
     assert_eq!(status, 400);
     assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("requires WebSocket")), "{problem}");
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_consumer_settles_events_and_gets_as_many_more() {
-    let world = World::start(1).await;
+    let frontend = World::start(1).await;
     for data in ["a", "b", "c"] {
-        world.publish(data).await;
+        frontend.publish(data).await;
     }
     let path = "/v1/topics/t/groups/g/ws?credit=1";
-    let mut socket = connect(&world, path).await.expect("it is upgraded");
+    let mut socket = connect(&frontend, path).await.expect("it is upgraded");
     let first = hear(&mut socket).await;
     assert_eq!(first["event"]["data"], "a");
     let ack = json!({"type": "ack", "tokens": [first["token"]]});
@@ -93,9 +93,9 @@ async fn a_consumer_settles_events_and_gets_as_many_more() {
     assert_eq!((&problem["type"], &problem["problem"]["code"]), (&json!("problem"), &json!("INVALID_ARGUMENT")));
     let (code, reason) = ended(&mut socket).await;
     assert!(code == 1008 && reason.starts_with("a frame is not"), "{code} {reason}");
-    let mut next = connect(&world, "/v1/topics/t/groups/g/ws").await.expect("it is upgraded");
+    let mut next = connect(&frontend, "/v1/topics/t/groups/g/ws").await.expect("it is upgraded");
     let mut rest = [hear(&mut next).await, hear(&mut next).await].map(|frame| frame["event"]["data"].to_string());
     rest.sort();
-    assert_eq!(rest, [r#""b""#, r#""c""#], "what was not settled went back");
-    world.node.stop().await;
+    assert_eq!(rest, [r#""b""#, r#""c""#], "unsettled events are redelivered");
+    frontend.node.stop().await;
 }

@@ -7,18 +7,20 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_broker::sessions::polled::DeliveryPosition;
 
-/// They are with the client until it settles them or their ack deadline passes: each that is there no more makes room for another.
-pub(super) struct Held {
+/// A client holds an event until it settles it or the ack deadline passes. Either way, the event's credit is returned
+/// exactly once.
+pub(super) struct Held/*=>UnackedEvents*/ {
     ack_deadline: Duration,
     events: Mutex<Events>,
 }
 
 #[derive(Default)]
-struct Events {
-    /// When the deadline of each passes.
+struct Events/*=>Deadlines*/ {
+    /// The ack deadline of each event.
     until: BTreeMap<DeliveryPosition, Instant>,
-    /// Those that came again before their deadline was seen to have passed.
-    again: u64,
+    /// The number of events that were redelivered before `expire` noticed their deadline. Their first credit has yet to
+    /// be returned.
+    again/*=>redelivered*/: u64,
 }
 
 impl Held {
@@ -26,33 +28,34 @@ impl Held {
         Held { ack_deadline, events: Mutex::default() }
     }
 
-    /// An event goes to the client.
-    pub(super) fn give(&self, place: DeliveryPosition) {
+    /// Records a delivery to the client.
+    pub(super) fn give/*=>record_delivery*/(&self, position: DeliveryPosition) {
         let mut events = self.events.lock();
         let until = Instant::now() + self.ack_deadline;
-        if events.until.insert(place, until).is_some() {
+        if events.until.insert(position, until).is_some() {
             events.again += 1;
         }
     }
 
-    /// The client settles some. Returns how many of them it had.
-    pub(super) fn settle(&self, places: &[DeliveryPosition]) -> u64 {
+    /// Removes settled events, and returns how many of them the client held.
+    pub(super) fn settle(&self, positions: &[DeliveryPosition]) -> u64 {
         let until = &mut self.events.lock().until;
-        places.iter().filter(|place| until.remove(place).is_some()).count() as u64
+        positions.iter().filter(|position| until.remove(position).is_some()).count() as u64
     }
 
-    /// Their ack deadline begins anew.
-    pub(super) fn extend(&self, places: &[DeliveryPosition]) {
+    /// Restarts the ack deadline of these events.
+    pub(super) fn extend(&self, positions: &[DeliveryPosition]) {
         let mut events = self.events.lock();
-        let anew = Instant::now() + self.ack_deadline;
-        for place in places {
-            if let Some(until) = events.until.get_mut(place) {
-                *until = anew;
+        let deadline = Instant::now() + self.ack_deadline;
+        for position in positions {
+            if let Some(until) = events.until.get_mut(position) {
+                *until = deadline;
             }
         }
     }
 
-    /// Forgets those whose deadline has passed; returns how many that were since the last time.
+    /// Removes events whose deadline has passed. Returns the number of expirations since the last call, including
+    /// redeliveries.
     pub(super) fn expire(&self) -> u64 {
         let mut events = self.events.lock();
         let now = Instant::now();
@@ -67,16 +70,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn each_event_makes_room_once() {
+    async fn each_event_returns_credit_once() {
         let held = Held::new(Duration::from_secs(10));
-        let places = [(0, 1, 5), (0, 1, 6), (0, 1, 7)];
-        places.iter().for_each(|place| held.give(*place));
-        assert_eq!((held.settle(&places[..1]), held.settle(&places[..1])), (1, 0));
+        let positions = [(0, 1, 5), (0, 1, 6), (0, 1, 7)];
+        positions.iter().for_each(|position| held.give(*position));
+        assert_eq!((held.settle(&positions[..1]), held.settle(&positions[..1])), (1, 0));
         tokio::time::advance(Duration::from_secs(8)).await;
-        held.extend(&places[..2]);
+        held.extend(&positions[..2]);
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!((held.expire(), held.expire()), (1, 0), "the second has more time, and the first is settled");
-        held.give(places[1]);
-        assert_eq!((held.settle(&places), held.expire()), (1, 1), "it came again, and its first credit was lost");
+        held.give(positions[1]);
+        assert_eq!((held.settle(&positions), held.expire()), (1, 1), "a redelivery returns the credit of the first delivery");
     }
 }

@@ -21,10 +21,10 @@ impl World {
 
 #[tokio::test]
 async fn advertises_extensions_and_rejects_the_others() {
-    let mut world = World::start().await;
+    let mut frontend = World::start().await;
     for origins in [vec![], vec!["https://shop.example".to_owned()]] {
-        world.router = router_for(&world.node, &origins);
-        let (status, headers, _) = world.ask(&format!("OPTIONS {FILES}"), &[("tus-resumable", "9")], "").await;
+        frontend.router = router_for(&frontend.node, &origins);
+        let (status, headers, _) = frontend.ask(&format!("OPTIONS {FILES}"), &[("tus-resumable", "9")], "").await;
         assert!(status.is_success(), "{status}");
         let found = ["tus-version", "tus-extension", "tus-max-size"].map(|name| header(&headers, name));
         assert_eq!(found, ["1.0.0", "creation,creation-with-upload,creation-defer-length", "4194304"]);
@@ -41,71 +41,71 @@ async fn advertises_extensions_and_rejects_the_others() {
         (&[TUS, length, ("upload-metadata", "filename !")], 400, "base64"),
         (&[TUS, ("upload-length", "4194305")], 413, "events.file_bytes_max"),
     ] {
-        let (status, headers, problem) = world.json(&format!("POST {FILES}"), sent, "").await;
+        let (status, headers, problem) = frontend.json(&format!("POST {FILES}"), sent, "").await;
         assert_eq!((status.as_u16(), header(&headers, "tus-resumable")), (expected_status, "1.0.0"), "{sent:?}");
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected_text)), "{problem}");
         assert_eq!(headers.contains_key("tus-version"), expected_status == 412);
     }
-    assert!(world.told().await.is_empty(), "no file is stored");
-    world.node.stop().await;
+    assert!(frontend.told().await.is_empty(), "no file is stored");
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn deferred_length_and_metadata_last_across_requests() {
-    let world = World::start().await;
+    let frontend = World::start().await;
     let metadata = "filename YS50eHQ=,is_confidential";
-    let upload = world.create(&[TUS, DATA, ("upload-defer-length", "1"), ("upload-metadata", metadata)], "ab").await;
-    let headers = world.head(&upload).await;
+    let upload = frontend.create(&[TUS, DATA, ("upload-defer-length", "1"), ("upload-metadata", metadata)], "ab").await;
+    let headers = frontend.head(&upload).await;
     let found = ["upload-offset", "upload-defer-length", "upload-metadata"].map(|name| header(&headers, name));
     assert_eq!(found, ["2", "1", metadata]);
 
     let patch = format!("PATCH {upload}");
     let offset = ("upload-offset", "2");
-    assert_eq!(world.ask(&patch, &[TUS, offset, ("content-type", "text/plain")], "c").await.0, 415);
-    assert_eq!(world.ask(&patch, &[TUS, DATA, offset, ("upload-length", "1")], "").await.0, 400);
-    assert_eq!(world.ask(&patch, &[TUS, DATA, offset, ("upload-length", "4")], "c").await.0, 204);
-    let headers = world.head(&upload).await;
+    assert_eq!(frontend.ask(&patch, &[TUS, offset, ("content-type", "text/plain")], "c").await.0, 415);
+    assert_eq!(frontend.ask(&patch, &[TUS, DATA, offset, ("upload-length", "1")], "").await.0, 400);
+    assert_eq!(frontend.ask(&patch, &[TUS, DATA, offset, ("upload-length", "4")], "c").await.0, 204);
+    let headers = frontend.head(&upload).await;
     assert_eq!(["upload-length", "upload-defer-length"].map(|name| header(&headers, name)), ["4", ""]);
 
     let last = [TUS, DATA, ("upload-offset", "3"), ("x-http-method-override", "PATCH")];
-    let (status, headers, _) = world.ask(&format!("POST {upload}"), &last, "d").await;
+    let (status, headers, _) = frontend.ask(&format!("POST {upload}"), &last, "d").await;
     assert_eq!((status.as_u16(), header(&headers, "upload-offset")), (204, "4"));
-    assert_eq!(world.ask(&patch, &[TUS, DATA, ("upload-offset", "4")], "e").await.0, 400, "data after the end");
-    assert_eq!(header(&world.head(&upload).await, "upload-metadata"), metadata);
-    assert_eq!(world.ask(&format!("GET {}", upload.replace("uploads", "files")), &[], "").await.2, "abcd");
-    assert_eq!(world.told().await[0]["name"], "a.txt");
-    world.node.stop().await;
+    assert_eq!(frontend.ask(&patch, &[TUS, DATA, ("upload-offset", "4")], "e").await.0, 400, "data after the end");
+    assert_eq!(header(&frontend.head(&upload).await, "upload-metadata"), metadata);
+    assert_eq!(frontend.ask(&format!("GET {}", upload.replace("uploads", "files")), &[], "").await.2, "abcd");
+    assert_eq!(frontend.told().await[0]["name"], "a.txt");
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn upload_that_completes_on_creation_has_an_upload_url() {
-    let world = World::start().await;
+    let frontend = World::start().await;
     for (length, body) in [("0", ""), ("3", "abc")] {
-        let upload = world.create(&[TUS, DATA, ("upload-length", length)], body).await;
-        assert_eq!(header(&world.head(&upload).await, "upload-offset"), length);
+        let upload = frontend.create(&[TUS, DATA, ("upload-length", length)], body).await;
+        assert_eq!(header(&frontend.head(&upload).await, "upload-offset"), length);
     }
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn head_completes_an_upload_that_has_all_its_bytes() {
-    let world = World::start().await;
-    let upload = world.create(&[TUS, ("upload-length", "3")], "").await;
+    let frontend = World::start().await;
+    let upload = frontend.create(&[TUS, ("upload-length", "3")], "").await;
     let parts: [Result<&str, io::Error>; 2] = [Ok("abc"), Err(io::Error::other("the connection broke"))];
     let body = Body::from_stream(futures::stream::iter(parts));
-    assert_eq!(world.ask(&format!("PATCH {upload}"), &[TUS, DATA, ("upload-offset", "0")], body).await.0, 400);
-    assert!(world.told().await.is_empty());
+    assert_eq!(frontend.ask(&format!("PATCH {upload}"), &[TUS, DATA, ("upload-offset", "0")], body).await.0, 400);
+    assert!(frontend.told().await.is_empty());
 
-    assert_eq!(header(&world.head(&upload).await, "upload-offset"), "3");
-    assert_eq!(world.told().await.len(), 1, "a tus client reports success now");
-    world.node.stop().await;
+    assert_eq!(header(&frontend.head(&upload).await, "upload-offset"), "3");
+    assert_eq!(frontend.told().await.len(), 1, "a tus client reports success now");
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn released_command_line_receives_the_file_description() {
-    let world = World::start().await;
-    let upload = world.create(&[TUS, ("upload-length", "3")], "").await;
-    let (status, _, file) = world.json(&format!("PATCH {upload}"), &[TUS, ("upload-offset", "0")], "abc").await;
+    let frontend = World::start().await;
+    let upload = frontend.create(&[TUS, ("upload-length", "3")], "").await;
+    let (status, _, file) = frontend.json(&format!("PATCH {upload}"), &[TUS, ("upload-offset", "0")], "abc").await;
     assert_eq!((status, &file["size"]), (StatusCode::OK, &json!(3)));
-    world.node.stop().await;
+    frontend.node.stop().await;
 }
