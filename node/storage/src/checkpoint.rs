@@ -1,4 +1,4 @@
-//! Checkpoints: state files, MANIFEST, CURRENT; after one, journal files are used again.
+//! Checkpoints, which write state files, MANIFEST and CURRENT so that journal files can be reused.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,50 +16,51 @@ use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef};
 use super::segment::Segment;
 use super::{Checkpointed, Frozen, Inner, space};
 
-/// Segments synced at a time. Each is one blocking piece of work.
+/// The maximum number of concurrent segment syncs. Each is one blocking job.
 const SYNCS_MAX: usize = 8;
-/// Between a checkpoint that could not be taken and the next one.
+/// The delay before a failed checkpoint is retried.
 const FAILED_PAUSE: Duration = Duration::from_millis(500);
 
-/// Counts and leftovers of checkpoints.
+/// Counters, and files awaiting deletion, kept between checkpoints.
 #[derive(Default)]
 pub(super) struct Checkpoints {
-    /// Of the last manifest.
+    /// The number of the last manifest.
     pub(super) number: u64,
     pub(super) meta_next: u64,
     /// Journal bytes since the last checkpoint.
     pub(super) journal_bytes: u64,
     /// Bytes admitted for lagging replicas since the last checkpoint completed.
     pub(super) catch_up_bytes: u64,
-    /// State files and folders that no later manifest names, with the number of the last that may.
+    /// Obsolete state files and directories, each with the number of the last manifest that may refer to it.
     pub(super) meta_garbage: Vec<(PathBuf, u64)>,
-    pub(super) folder_garbage: Vec<(PathBuf, u64)>,
+    pub(super) folder_garbage/*=>dir_garbage*/: Vec<(PathBuf, u64)>,
 }
 
-/// A group as a checkpoint found it.
+/// A group's state at the start of a checkpoint.
 struct Capture {
     group: Arc<StoredReplica>,
-    /// As of the capture: durable once the journal has passed it.
+    /// The log's metadata at the capture. It is durable after the next journal barrier.
     record: GroupRecord,
-    /// A new state, and who is told once it is durable.
+    /// The replica's new state, if any, and the replica to notify once that state is durable.
     frozen: Option<(Frozen, Arc<dyn Checkpointed>)>,
 }
 
-/// The checkpoint task: by time, by journal bytes, or when asked.
-pub(super) async fn run(inner: Arc<Inner>, mut asked: tokio::sync::mpsc::Receiver<oneshot::Sender<io::Result<()>>>) {
+/// The checkpoint task. Takes a checkpoint periodically, when the journal has grown enough, or on request.
+pub(super) async fn run(inner: Arc<Inner>, mut requests: tokio::sync::mpsc::Receiver<oneshot::Sender<io::Result<()>>>) {
     let interval = inner.config.checkpoint_interval;
-    // Why the last one could not be taken.
+    // The error of the last checkpoint, if it failed.
     let mut failing: Option<String> = None;
     loop {
         let mut reply = None;
         let pause = if failing.is_some() { FAILED_PAUSE } else { Duration::ZERO };
         tokio::select! {
             biased;
-            request = asked.recv() => match request {
+            request = requests.recv() => match request {
                 Some(request) => reply = Some(request),
                 None => return,
             },
-            // The journal is as long as before, and asks with each frame.
+            // After a failure the journal is still over its limit, so every frame signals again. The pause limits
+            // retries.
             () = async { tokio::time::sleep(pause).await; inner.checkpoint_due.notified().await } => {}
             () = tokio::time::sleep(interval) => {}
         }
@@ -77,9 +78,9 @@ pub(super) async fn run(inner: Arc<Inner>, mut asked: tokio::sync::mpsc::Receive
     }
 }
 
-/// Ends the process after a failed write or sync: what is on disk is no longer known. A full disk, or no descriptor to
-/// open a file with, is no such failure: nothing that counts was touched.
-fn survive<T>(inner: &Inner, result: io::Result<T>) -> io::Result<T> {
+/// Aborts the process after a failed write or sync, because the contents of the disk are then unknown. A full disk or a
+/// lack of file descriptors is returned instead: it leaves the previous checkpoint intact.
+fn survive/*=>abort_unless_retryable*/<T>(inner: &Inner, result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if !space::is_full(&error) => inner.host.abort(&format!("a checkpoint cannot be written: {error}")),
         result => result,
@@ -87,10 +88,10 @@ fn survive<T>(inner: &Inner, result: io::Result<T>) -> io::Result<T> {
 }
 
 async fn take(inner: &Arc<Inner>) -> io::Result<()> {
-    let _alone = inner.changes.lock().await;
+    let _exclusive = inner.changes.lock().await;
     let started = Instant::now();
     let covered = std::mem::take(&mut inner.checkpoints.lock().journal_bytes);
-    // All that is queued after this point is replayed over the manifest.
+    // Recovery replays everything queued after this point on top of the manifest.
     let capture_lsn = inner.journal.lsn_next();
     let captures = {
         let inner = Arc::clone(inner);
@@ -117,11 +118,11 @@ fn capture(inner: &Inner) -> Vec<Capture> {
             log.fenced.is_none() && !log.deleted
         };
         let replica = registered.get(&group.id.0).filter(|_| usable);
-        let anew = group.files.is_rewritten();
-        let frozen = replica.and_then(|replica| Some((replica.freeze(anew)?, Arc::clone(replica))));
+        let force = group.files.is_rewritten();
+        let frozen = replica.and_then(|replica| Some((replica.freeze(force)?, Arc::clone(replica))));
         let frozen = frozen.filter(|(frozen, _)| match group.files.write(&frozen.extents) {
             Ok(()) => true,
-            // Its last checkpoint and the journal have it all.
+            // Skip this replica. Its previous checkpoint and the journal still hold all its data.
             Err(error) if space::is_full(&error) => false,
             Err(error) => inner.host.abort(&format!("the segments of {} cannot be written: {error}", group.id)),
         });
@@ -133,24 +134,24 @@ fn capture(inner: &Inner) -> Vec<Capture> {
 async fn finish(inner: &Arc<Inner>, capture_lsn: u64, captures: Vec<Capture>) -> io::Result<()> {
     move_old_entries(inner).await?;
     let floor = floor(inner, capture_lsn);
-    assert!(floor.0 <= capture_lsn, "what was queued since the capture is replayed");
-    // What the floor no longer counts was truncated or purged: these records must be durable before the manifest
-    // lets go of the frames, or a crash would find a log with a hole.
+    assert!(floor.0 <= capture_lsn, "records queued since the capture must be replayed");
+    // The floor excludes truncated and purged entries. The Truncate and Purge records must be durable before the
+    // manifest releases those entries' frames, or recovery would find a gap in the log.
     inner.journal.barrier().await?;
     sync_segments(inner, &captures).await?;
-    let told = {
+    let to_notify = {
         let inner = Arc::clone(inner);
         let host = Arc::clone(&inner.host);
         host.run_blocking(move || write(&inner, floor, captures)).await?
     };
-    for (replica, at) in told {
+    for (replica, at) in to_notify {
         replica.checkpointed(at);
     }
     Ok(())
 }
 
-/// Syncs the segments of all captured groups, a bounded number at a time: the file system makes one commit of those that
-/// wait together. What becomes dirty meanwhile is of no captured state, and waits for the next checkpoint.
+/// Syncs the segments of all frozen replicas, `SYNCS_MAX` at a time, because the file system merges concurrent syncs
+/// into one commit. Data written meanwhile belongs to no captured state and waits for the next checkpoint.
 async fn sync_segments(inner: &Arc<Inner>, captures: &[Capture]) -> io::Result<()> {
     let mut dirty = Vec::new();
     for Capture { group, frozen, .. } in captures {
@@ -166,13 +167,14 @@ async fn sync_segments(inner: &Arc<Inner>, captures: &[Capture]) -> io::Result<(
     };
     let synced = futures::stream::iter(dirty).map(sync).buffer_unordered(SYNCS_MAX).try_collect().await;
     if synced.is_err() {
-        // One that could not be opened is no failed sync: the next checkpoint syncs it, and those not come to.
+        // A failure to open a file is retryable, so the next checkpoint must sync that file and any that were not
+        // reached.
         taken.iter().for_each(|(segment, _)| segment.set_dirty());
     }
     synced
 }
 
-/// The first frame that is needed, and its `prev_crc`.
+/// Returns the LSN and `prev_crc` of the first frame that recovery needs.
 fn floor(inner: &Inner, capture_lsn: u64) -> (u64, u32) {
     let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
     let lsn_min = groups.iter().filter_map(|group| group.log.lock().lsn_min()).min();
@@ -180,7 +182,8 @@ fn floor(inner: &Inner, capture_lsn: u64) -> (u64, u32) {
     inner.journal.slots.floor(lsn).unwrap_or((capture_lsn, inner.prev_crc))
 }
 
-/// Entries of stalled groups are written again at the head, if that frees more than it costs.
+/// Rewrites old entries of stalled groups at the head of the journal, so that they do not pin old files. Runs only if
+/// the files in use exceed twice `checkpoint_bytes`, and if it writes at most half as much as it frees.
 async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
     let used = inner.journal.slots.used();
     let mut left: u64 = used.iter().map(|(_, bytes)| bytes).sum();
@@ -207,7 +210,7 @@ async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
                 return false;
             }
             for group in groups {
-                // A group whose entries cannot be read is fenced by the attempt and pins nothing.
+                // Corrupt entries fence their group. The checkpoint continues for the other groups.
                 if let Err(error) = group.move_entries(&inner, cutoff) {
                     tracing::warn!(group = %group.id, %error, "old log entries cannot be moved");
                 }
@@ -225,9 +228,9 @@ fn write(
     captures: Vec<Capture>,
 ) -> io::Result<Vec<(Arc<dyn Checkpointed>, LogPosition)>> {
     let disk = &*inner.disk;
-    let mut told = Vec::new();
+    let mut to_notify = Vec::new();
     let mut metas: BTreeMap<u64, MetaRef> = BTreeMap::new();
-    let mut named = Vec::new();
+    let mut referenced = Vec::new();
     let mut records = Vec::new();
     for Capture { group, record, frozen } in captures {
         records.push(record);
@@ -239,9 +242,9 @@ fn write(
         let number = inner.meta_number();
         let new = !disk.exists(&group.files.dir);
         disk.create_dir_all(&group.files.dir)?;
-        // Before anything that may be tried again: the next time the folder is not new.
-        for folder in group.files.dir.ancestors().skip(1).take(if new { 2 } else { 0 }) {
-            space::with_descriptor(|| disk.sync_dir(folder)).map_err(space::unsynced(folder))?;
+        // These syncs must succeed in this attempt: a retry would see an existing directory and skip them.
+        for dir in group.files.dir.ancestors().skip(1).take(if new { 2 } else { 0 }) {
+            space::with_descriptor(|| disk.sync_dir(dir)).map_err(space::unsynced(dir))?;
         }
         let meta = Meta {
             group: group.id.0,
@@ -252,15 +255,15 @@ fn write(
             state: state.into(),
         };
         metas.insert(group.id.0, meta::write_meta(disk, &group.files.dir, number, &meta)?);
-        named.push((group, extents));
-        told.push((replica, at));
+        referenced.push((group, extents));
+        to_notify.push((replica, at));
     }
     let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
     let (number, meta_next) = {
         let counts = inner.checkpoints.lock();
         (counts.number + 1, counts.meta_next)
     };
-    // A group made since then is in frames that will be replayed.
+    // A group created after the capture has no record here. Recovery finds it in the replayed frames.
     for record in &mut records {
         if let Some(meta) = metas.get(&record.group) {
             record.checkpoint = Some(meta.clone());
@@ -269,8 +272,8 @@ fn write(
     let durable_lsn = inner.journal.durable_lsn();
     let manifest = Manifest { number, floor_lsn, floor_prev_crc, durable_lsn, meta_next, groups: records };
     meta::write_manifest(disk, &inner.dir, &manifest)?;
-    // Given back before files are removed: what is held stays.
-    named.into_iter().for_each(|(group, extents)| group.files.named(&extents));
+    // This drops the extents before `collect` runs, because a segment that is still referenced is not deleted.
+    referenced.into_iter().for_each(|(group, extents)| group.files.named(&extents));
     {
         let mut counts = inner.checkpoints.lock();
         assert_eq!(counts.number + 1, number, "one checkpoint is taken at a time");
@@ -289,7 +292,7 @@ fn write(
     inner.journal.slots.shrink(inner.config.journal_slots as usize)?;
     inner.spare_due.notify_one();
     collect(inner, number, &groups);
-    Ok(told)
+    Ok(to_notify)
 }
 
 fn record(group: &StoredReplica) -> GroupRecord {
@@ -305,21 +308,21 @@ fn record(group: &StoredReplica) -> GroupRecord {
     }
 }
 
-/// Removes files that neither of the last two manifests names.
-fn collect(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
-    let (files, folders) = {
+/// Deletes files that neither of the last two manifests refers to.
+fn collect/*=>collect_garbage*/(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
+    let (files, dirs) = {
         let mut counts = inner.checkpoints.lock();
         let is_old = |(_, last): &(PathBuf, u64)| last + 1 < number;
         let (files, kept) = std::mem::take(&mut counts.meta_garbage).into_iter().partition::<Vec<_>, _>(is_old);
         counts.meta_garbage = kept;
-        let (folders, kept) = std::mem::take(&mut counts.folder_garbage).into_iter().partition::<Vec<_>, _>(is_old);
+        let (dirs, kept) = std::mem::take(&mut counts.folder_garbage).into_iter().partition::<Vec<_>, _>(is_old);
         counts.folder_garbage = kept;
-        (files, folders)
+        (files, dirs)
     };
     files.iter().for_each(|(path, _)| drop(inner.disk.remove(path)));
-    for (folder, _) in folders {
-        inner.files.forget(&folder);
-        drop(inner.disk.remove_dir_all(&folder));
+    for (dir, _) in dirs {
+        inner.files.forget(&dir);
+        drop(inner.disk.remove_dir_all(&dir));
     }
     meta::remove_manifests(&*inner.disk, &inner.dir, number);
     groups.iter().for_each(|group| group.files.checkpointed());

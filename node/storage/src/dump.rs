@@ -1,4 +1,4 @@
-//! What is in a data folder, for people: reads only, takes no lock.
+//! Read-only inspection of a data directory. Takes no lock.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,32 +13,32 @@ use super::segment::{scan, segment_path};
 use super::{identity, recovery::Loaded};
 use weft_host::{Disk, Open};
 
-/// A data folder's content.
+/// The contents of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DumpReport {
     /// The store id, in hex.
     pub node: String,
     /// The cluster id in hex, if the node has joined one.
     pub cluster: Option<String>,
-    /// How often the folder was opened.
+    /// The number of times the directory was opened.
     pub generation: u64,
-    /// The number of the manifest in use; 0: none yet.
+    /// The number of the manifest in use, or 0 if there is none.
     pub manifest: u64,
-    /// The first journal frame that is needed, and the last whole one.
+    /// The LSNs of the first needed journal frame and of the last complete one.
     pub journal_frames: (u64, u64),
-    /// Journal files.
+    /// The number of journal files.
     pub journal_files: usize,
-    /// Bytes of them.
+    /// The total size of the journal files.
     pub journal_bytes: u64,
-    /// Frames at the end that were never finished: normal after a crash.
+    /// The number of incomplete frames at the end of the journal. These are normal after a crash.
     pub journal_torn: usize,
     /// The groups, by id.
     pub groups: Vec<DumpGroup>,
-    /// All damage found; empty in a sound folder.
+    /// All corruption found. Empty if the directory is intact.
     pub problems: Vec<String>,
 }
 
-/// A group in a data folder.
+/// A Raft group in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DumpGroup {
     /// The Raft group: 0 is the registry, shard s is s + 1.
@@ -47,15 +47,15 @@ pub struct DumpGroup {
     pub shard: Option<u32>,
     /// The replica id.
     pub replica: u64,
-    /// Why nothing of it may be used.
+    /// Why the group is fenced, if it is.
     pub fenced: Option<String>,
     /// The term of the last vote.
     pub vote_term: Option<u64>,
     /// The replica voted for.
     pub vote_for: Option<u64>,
-    /// `term.index`.
+    /// The commit position, as `term.index`.
     pub committed: Option<String>,
-    /// `term.index`.
+    /// The last purged position, as `term.index`.
     pub purged: Option<String>,
     /// The first index in the log.
     pub log_first: Option<u64>,
@@ -63,13 +63,13 @@ pub struct DumpGroup {
     pub log_last: Option<String>,
     /// `term.index` that the last checkpoint reflects.
     pub checkpoint: Option<String>,
-    /// Bytes of its state.
+    /// The size of the checkpointed state.
     pub checkpoint_bytes: u64,
-    /// The partitions of the last checkpoint; what is newer is still in the log only.
+    /// The partitions as of the last checkpoint. Newer events are only in the log.
     pub partitions: Vec<DumpPartition>,
 }
 
-/// A partition in a data folder.
+/// A partition in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DumpPartition {
     /// The topic's id.
@@ -80,18 +80,18 @@ pub struct DumpPartition {
     pub start: u64,
     /// The offset after the last event.
     pub end: u64,
-    /// Segment files.
+    /// The number of segment files.
     pub segments: usize,
-    /// Bytes of them.
+    /// The total size of the segment files.
     pub bytes: u64,
-    /// Damage found in its batches' headers or bodies.
+    /// Corruption found in batch headers or bodies.
     pub damage: Vec<String>,
 }
 
-/// Reads a data folder without changing it. Of a folder in use the answer may be a little old.
+/// Reads a data directory without changing it. If a node is using it, the report may be slightly out of date.
 ///
 /// # Errors
-/// No data folder of ours, or one that cannot be read at all; other damage is in the report.
+/// Fails if `dir` is not a Weft data directory or cannot be read at all. Other corruption is listed in the report.
 pub fn dump(disk: &dyn Disk, dir: &Path) -> io::Result<DumpReport> {
     let identity = identity::read(disk, dir)?.ok_or_else(|| {
         io::Error::new(
@@ -138,10 +138,10 @@ fn dump_group(disk: &dyn Disk, dir: &Path, id: u64, group: &LoadedGroup) -> Dump
 }
 
 fn dump_partitions(disk: &dyn Disk, dir: &Path, id: u64, group: &LoadedGroup) -> Vec<DumpPartition> {
-    let folder = group_dir(dir, RaftGroup(id), group.replica);
+    let replica_dir = group_dir(dir, RaftGroup(id), group.replica);
     let mut partitions: BTreeMap<(u32, u32), DumpPartition> = BTreeMap::new();
     for file in group.meta.iter().flat_map(|meta| &meta.files) {
-        let path = segment_path(&folder, file.partition(), Offset(file.base), file.version);
+        let path = segment_path(&replica_dir, file.partition(), Offset(file.base), file.version);
         let part = partitions.entry((file.topic, file.index)).or_insert_with(|| DumpPartition {
             topic: file.topic,
             partition: file.index,

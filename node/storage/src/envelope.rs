@@ -9,11 +9,11 @@ use serde::de::DeserializeOwned;
 
 use weft_host::{Disk, Open};
 
-/// What a file is; the first 8 bytes of it.
+/// The first 8 bytes of a file, which identify its type.
 pub(super) type Magic = [u8; 8];
 
 const HEADER_BYTES: usize = 24;
-/// A small file larger than this is damaged: it is not read into memory.
+/// A larger file is considered corrupt and is not read into memory.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 
 /// Serializes `content` behind magic, version, length and CRC-32C.
@@ -28,11 +28,11 @@ pub(super) fn seal(magic: &Magic, version: u32, content: &impl Serialize) -> io:
     Ok(bytes)
 }
 
-/// Checks an envelope and reads what is in it.
+/// Verifies an envelope and deserializes its content.
 ///
 /// # Errors
-/// `InvalidData` with a sentence that names `path`: not such a file, a version this binary does not know,
-/// cut short, or a wrong CRC.
+/// `InvalidData`, naming `path`, if the magic is wrong, the version is unknown, the file is truncated or the CRC does
+/// not match.
 pub(super) fn unseal<T: DeserializeOwned>(path: &Path, magic: &Magic, version: u32, bytes: &[u8]) -> io::Result<T> {
     let name = path.display();
     if bytes.len() < HEADER_BYTES || bytes[..8] != magic[..] {
@@ -61,15 +61,15 @@ pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     file.read_exact_at(bytes as usize, 0)
 }
 
-/// Writes `bytes` to `path` so that after a crash the file is the old or the new one, durable on return.
+/// Atomically replaces the file at `path` with `bytes`. The new file is durable on return.
 pub(super) fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().ok_or_else(|| io::Error::other("a file has a folder"))?;
+    let dir = path.parent().ok_or_else(|| io::Error::other("the path has no parent directory"))?;
     let draft = path.with_extension("tmp");
     let file = disk.open(&draft, Open::Replace)?;
     file.write_at(bytes, 0)?;
     file.sync_data()?;
     disk.rename(&draft, path)?;
-    disk.sync_dir(folder)
+    disk.sync_dir(dir)
 }
 
 /// An `InvalidData` error.

@@ -1,4 +1,4 @@
-//! Open segment files, a bounded number of them.
+//! A bounded cache of open segment files.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ pub(super) struct Files {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) segment_bytes: u64,
     pub(super) space: Arc<Space>,
-    /// Files kept open; the least recently used is closed first.
+    /// The maximum number of open files. The least recently used is closed first.
     open_max: usize,
     pub(super) open_count: Gauge,
     cache: Mutex<Cache>,
-    /// Files that are to be removed by whoever may block next.
+    /// Files for the next `sweep` to delete.
     discarded: Mutex<Vec<PathBuf>>,
 }
 
@@ -42,7 +42,7 @@ impl Files {
         Files { disk, segment_bytes, space, open_max, open_count, cache, discarded }
     }
 
-    /// An open file, for reading and writing.
+    /// Opens an existing file for reading and writing, or returns it from the cache.
     pub(super) fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         if let Some(file) = self.cache.lock().get(path) {
             return Ok(file);
@@ -50,16 +50,16 @@ impl Files {
         self.opened(path, Open::Write)
     }
 
-    /// A new, empty file; its folder is made if it is missing.
+    /// Creates an empty file, and its directory if necessary.
     pub(super) fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(folder) = path.parent() {
-            self.disk.create_dir_all(folder)?;
+        if let Some(dir) = path.parent() {
+            self.disk.create_dir_all(dir)?;
         }
         self.opened(path, Open::Replace)
     }
 
-    /// Opens a file and keeps it. When no descriptor is left, those that are kept here are given up for it.
-    fn opened(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    /// Opens a file and caches it. If no file descriptor is left, closes the idle cached files and retries once.
+    fn opened/*=>open_and_cache*/(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
         let file = match self.disk.open(path, how) {
             Err(error) if is_out_of_descriptors(&error) && self.give_up() => self.disk.open(path, how)?,
             opened => opened?,
@@ -70,8 +70,8 @@ impl Files {
         Ok(file)
     }
 
-    /// Closes all files that nobody works with. Returns whether there were any.
-    fn give_up(&self) -> bool {
+    /// Closes all cached files that are not in use. Returns whether there were any.
+    fn give_up/*=>close_idle*/(&self) -> bool {
         let mut cache = self.cache.lock();
         let before = cache.open.len();
         cache.open.retain(|_, (file, _)| Arc::strong_count(file) > 1);
@@ -89,20 +89,20 @@ impl Files {
         }
     }
 
-    /// Has a file removed soon, for one who may not block.
+    /// Schedules a file for deletion, for callers that must not block.
     pub(super) fn discard(&self, path: PathBuf) {
         self.discarded.lock().push(path);
     }
 
-    /// Removes what was discarded.
+    /// Deletes the discarded files.
     pub(super) fn sweep(&self) {
         let discarded = std::mem::take(&mut *self.discarded.lock());
         discarded.iter().for_each(|path| self.remove(path));
     }
 
-    /// Forgets the open files under a folder.
-    pub(super) fn forget(&self, folder: &Path) {
-        self.cache.lock().open.retain(|path, _| !path.starts_with(folder));
+    /// Drops all files under a directory from the cache.
+    pub(super) fn forget(&self, dir: &Path) {
+        self.cache.lock().open.retain(|path, _| !path.starts_with(dir));
     }
 }
 

@@ -1,8 +1,9 @@
-//! Journal frames: what one group commit writes.
+//! Journal frames. One group commit writes one frame.
 //!
-//! A frame starts on a 4 KiB boundary and is striped over 512-byte sectors. Each sector starts with a stamp, the
-//! frame's LSN (top bit set in the first sector), so that a torn write (stamps missing) and rot (all stamps
-//! there, a CRC wrong) can be told apart on any disk that writes sectors whole. After removal of the stamps:
+//! A frame starts on a 4 KiB boundary and is striped over 512-byte sectors. Each sector starts with a stamp: the
+//! frame's LSN, with the top bit set in the first sector. On any disk that writes sectors atomically, this
+//! distinguishes a torn write (stamps are missing) from corruption (all stamps are present, but a CRC is wrong).
+//! Without the stamps, the layout is:
 //!
 //! ```text
 //! header     magic u32 | ver u8 flags u8 hdr_len u16 | records u32 | rsv u32 | body_len u64 | lsn u64
@@ -11,8 +12,8 @@
 //! body       the records' payloads
 //! ```
 //!
-//! `prev_crc` is the header CRC of the frame before: the chain. The directory has its own CRC, so that a flipped
-//! bit in a payload still leaves the groups known that it concerns.
+//! `prev_crc` is the header CRC of the previous frame, which chains the frames. The directory has its own CRC, so the
+//! affected groups are still known if a payload is corrupt.
 
 use bytes::Bytes;
 
@@ -20,7 +21,7 @@ use super::envelope::{u32_at, u64_at};
 
 /// Frames start at multiples of this.
 pub(super) const ALIGN_BYTES: usize = weft_host::BLOCK_BYTES;
-/// A sector: written whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 const STAMP_BYTES: usize = 8;
 const STRIPE_BYTES: usize = SECTOR_BYTES - STAMP_BYTES;
@@ -30,10 +31,10 @@ pub(super) const RECORD_BYTES: usize = 40;
 const MAGIC: u32 = 0x4a46_5457;
 const VERSION: u8 = 1;
 const FIRST: u64 = 1 << 63;
-/// Bytes of a frame, a bound that a reader relies on before it allocates.
+/// The maximum size of a frame's directory and of its body, checked before a reader allocates.
 const FRAME_BYTES_MAX: u64 = 1 << 31;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -41,19 +42,19 @@ pub(super) enum Kind {
     Entry = 1,
     /// A vote: term; index = the replica voted for. Flags: VOTED_FOR, VOTE_COMMITTED.
     Vote = 2,
-    /// What is committed.
+    /// The commit position.
     Committed = 3,
-    /// All entries after (index, term) are removed; all, without flag SOME.
+    /// Removes all entries after (index, term), or all entries if the flag `SOME` is not set.
     Truncate = 4,
-    /// All entries up to (index, term) are forgotten.
+    /// Purges all entries up to (index, term).
     Purge = 5,
-    /// The group is made; index = its replica id.
+    /// Creates the group. The index is its replica ID.
     Create = 6,
-    /// The group is removed.
+    /// Deletes the group.
     Delete = 7,
-    /// Nothing: closes a run of frames.
+    /// Has no effect. It follows the last frame of a run of writes, so that frame is not mistaken for a torn tail.
     Seal = 8,
-    /// The replica is switched to a received snapshot at (index, term); payload: see `meta::Switch`.
+    /// Switches the replica to a received snapshot at (index, term). The payload is a `meta::Switch`.
     Install = 9,
 }
 
@@ -81,9 +82,9 @@ pub(super) struct Record {
     pub(super) group: u64,
     pub(super) index: u64,
     pub(super) term: u64,
-    /// Of the payload.
+    /// The payload's length.
     pub(super) bytes: u32,
-    /// Of the payload.
+    /// The payload's CRC-32C.
     pub(super) crc: u32,
 }
 
@@ -92,9 +93,9 @@ pub(super) struct Record {
 pub(super) struct JournalPosition {
     /// The journal file.
     pub(super) slot: u32,
-    /// Where its frame starts in the file.
+    /// The frame's position in the file.
     pub(super) frame: u64,
-    /// Where it starts in the frame, stamps not counted.
+    /// The payload's position in the frame, not counting stamps.
     pub(super) at: u32,
     /// The frame's LSN.
     pub(super) lsn: u64,
@@ -106,7 +107,7 @@ pub(super) fn frame_bytes(records: usize, payload: usize) -> u64 {
     (sectors * SECTOR_BYTES).next_multiple_of(ALIGN_BYTES) as u64
 }
 
-/// Builds frames in a buffer that is used again.
+/// Builds frames in a reusable buffer.
 #[derive(Default)]
 pub(super) struct Encoder {
     out: Vec<u8>,
@@ -125,7 +126,7 @@ impl Encoder {
         self.directory.clear();
         let mut body_bytes = 0u64;
         for (record, payload) in records() {
-            assert_eq!(record.bytes as usize, payload.len(), "a payload is as long as its record says");
+            assert_eq!(record.bytes as usize, payload.len(), "payload length must match its record");
             let out = &mut self.directory;
             out.extend_from_slice(&record.bytes.to_le_bytes());
             out.extend_from_slice(&record.crc.to_le_bytes());
@@ -150,7 +151,7 @@ impl Encoder {
         let bytes = frame_bytes(count, body_bytes as usize) as usize;
         self.out.clear();
         self.out.reserve(bytes + ALIGN_BYTES);
-        // In memory it begins with a block, too: so the disk can fetch it from there.
+        // Align the frame in memory too, so that direct I/O can write it without a copy.
         let start = self.out.as_ptr().addr().wrapping_neg() % ALIGN_BYTES;
         self.out.resize(start, 0);
         stripe(&mut self.out, start, lsn, &header);
@@ -170,21 +171,21 @@ fn stripe(out: &mut Vec<u8>, start: usize, lsn: u64, mut data: &[u8]) {
             let stamp = if out.len() == start { lsn | FIRST } else { lsn };
             out.extend_from_slice(&stamp.to_le_bytes());
         }
-        let room = SECTOR_BYTES - (out.len() - start) % SECTOR_BYTES;
-        let (now, later) = data.split_at(room.min(data.len()));
+        let sector_left = SECTOR_BYTES - (out.len() - start) % SECTOR_BYTES;
+        let (now, later) = data.split_at(sector_left.min(data.len()));
         out.extend_from_slice(now);
         data = later;
     }
 }
 
-/// The part of a file that holds `bytes` bytes at `at` of a frame: start in the frame, length.
+/// Returns the sectors that hold the `bytes` bytes at position `at` of a frame, as (offset in the frame, length).
 pub(super) fn span(at: u32, bytes: u32) -> (u64, usize) {
     let first = at as usize / STRIPE_BYTES;
     let last = (at as usize + (bytes as usize).max(1) - 1) / STRIPE_BYTES;
     ((first * SECTOR_BYTES) as u64, (last - first + 1) * SECTOR_BYTES)
 }
 
-/// Removes the stamps of `span`'s bytes; `None` if one is missing.
+/// Extracts `bytes` bytes from the sectors that `span` selected. Returns `None` if a stamp is missing.
 pub(super) fn unstripe(sectors: &[u8], lsn: u64, at: u32, bytes: u32) -> Option<Bytes> {
     let mut skip = at as usize % STRIPE_BYTES;
     let mut out = Vec::with_capacity(bytes as usize);
@@ -205,34 +206,34 @@ pub(super) struct Frame {
     pub(super) lsn: u64,
     pub(super) prev_crc: u32,
     pub(super) crc: u32,
-    /// Where the frame starts in its file, and its bytes there.
+    /// The frame's position in its file. `bytes` is its size on disk.
     pub(super) start: u64,
     pub(super) bytes: u64,
-    /// Each record with the place of its payload in the frame.
+    /// Each record, with the position of its payload in the frame.
     pub(super) records: Vec<(Record, u32)>,
-    /// Payloads of kinds other than `Entry`, by their place in `records`.
+    /// The payloads of records other than `Entry`, each with its index in `records`.
     pub(super) payloads: Vec<(usize, Bytes)>,
 }
 
-/// What is at a place of a journal file.
-pub(super) enum Found {
-    /// A whole frame.
-    Whole(Frame),
-    /// Nothing was written here, or not to its end: sectors are missing. `lsn`: of the first sector, if it is one.
+/// The result of decoding a frame at one position of a journal file.
+pub(super) enum Found/*=>DecodeOutcome*/ {
+    /// A complete, verified frame.
+    Whole/*=>Complete*/(Frame),
+    /// A frame whose write did not finish: the header is valid, but later sectors are missing.
     Torn {
         /// LSN of the first sector.
         lsn: u64,
     },
-    /// A frame that was written to its end and has changed since. `groups`: whom it concerns, if that is known.
-    Rotten {
+    /// A frame that fails verification for a reason other than missing sectors.
+    Rotten/*=>Corrupt*/ {
         /// The frame's LSN.
         lsn: u64,
-        /// The groups in it.
+        /// The groups that have records in the frame, if its directory is intact.
         groups: Option<Vec<u64>>,
-        /// Where to go on, if its header can be believed.
+        /// The frame's size on disk, if its header is intact.
         bytes: Option<u64>,
     },
-    /// No first sector of a frame.
+    /// No frame starts at this position.
     Nothing,
 }
 
@@ -321,7 +322,7 @@ impl Record {
     }
 }
 
-/// A payload's place in a frame, while the frame is made.
+/// The position of the first payload in a frame with `records` records.
 pub(super) fn payload_start(records: usize) -> u32 {
     (HEADER_BYTES + records * RECORD_BYTES) as u32
 }

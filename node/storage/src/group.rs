@@ -16,16 +16,17 @@ use super::meta::MetaRef;
 use super::segments::ShardFiles;
 use super::{Done, Inner, LogEntry, LogState, StoredVote};
 
-/// What an entry costs in the cache beside its payload.
+/// The memory overhead of a cached entry, in addition to its payload.
 const ENTRY_BYTES: usize = 96;
 
-/// A group of this node.
+/// This node's replica of one Raft group.
 pub(super) struct StoredReplica {
     pub(super) id: RaftGroup,
     pub(super) replica: u64,
     pub(super) files: Arc<ShardFiles>,
     pub(super) log: Mutex<Log>,
-    /// What was found wrong with its segments. The log is sound: the replica can hand over before it is fenced.
+    /// Corruption found in the segments. The log is still intact, so the replica can transfer leadership before it is
+    /// fenced.
     damage: Mutex<Option<String>>,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct Log {
     pub(super) purged: Option<LogPosition>,
     pub(super) vote: Option<StoredVote>,
     pub(super) committed: Option<LogPosition>,
-    /// Dense; the first is at `purged` + 1.
+    /// Consecutive entries. The first has index `purged` + 1.
     pub(super) entries: VecDeque<Entry>,
     /// The last durable checkpoint.
     pub(super) checkpoint: Option<MetaRef>,
@@ -48,16 +49,16 @@ pub(super) struct Log {
     serial_next: u64,
 }
 
-/// An entry.
+/// A log entry's metadata and, if cached, its payload.
 pub(super) struct Entry {
     pub(super) term: u64,
-    /// Of this append; never used again in the group, unlike (index, term).
+    /// Identifies this append. Unlike (index, term), it is never reused within the group.
     pub(super) serial: u64,
     pub(super) bytes: u32,
     pub(super) crc: u32,
-    /// `None` until it is durable.
-    pub(super) place: Option<JournalPosition>,
-    /// `None`: only on disk.
+    /// The entry's position in the journal, or `None` until it is durable.
+    pub(super) place/*=>position*/: Option<JournalPosition>,
+    /// `None` if the payload is only on disk.
     pub(super) payload: Option<Bytes>,
 }
 
@@ -68,7 +69,7 @@ impl Entry {
 }
 
 impl Log {
-    /// The index of the first entry, or of the one that comes first.
+    /// The index of the first entry, or of the next entry if the log is empty.
     pub(super) fn first(&self) -> u64 {
         self.purged.map_or(0, |purged| purged.index + 1)
     }
@@ -97,10 +98,10 @@ impl Log {
         self.get(index).map(|entry| entry.term).or(purged)
     }
 
-    /// How many of the entries up to and including index `last`, counted backwards, fit into `bytes_max`.
+    /// Counts entries backwards from index `last`, inclusive, while their payloads total at most `bytes_max`.
     pub(super) fn count_within(&self, last: u64, bytes_max: u64) -> u64 {
         let entries = (0..=last).rev().map_while(|index| self.get(index));
-        entries.scan(bytes_max, |room, entry| room.checked_sub(entry.bytes.into()).map(|left| *room = left)).count()
+        entries.scan(bytes_max, |budget, entry| budget.checked_sub(entry.bytes.into()).map(|left| *budget = left)).count()
             as u64
     }
 
@@ -115,19 +116,19 @@ impl Log {
         term: u64,
         bytes: u32,
         crc: u32,
-        place: Option<JournalPosition>,
+        position: Option<JournalPosition>,
         payload: Option<Bytes>,
     ) -> u64 {
         let serial = self.serial_next;
         self.serial_next += 1;
-        let entry = Entry { term, serial, bytes, crc, place, payload };
+        let entry = Entry { term, serial, bytes, crc, place: position, payload };
         self.cached += entry.cached();
         self.cached_from = self.cached_from.min(self.end());
         self.entries.push_back(entry);
         serial
     }
 
-    fn cut(&mut self, end: u64) {
+    fn cut/*=>truncate*/(&mut self, end: u64) {
         while self.end() > end {
             let Some(entry) = self.entries.pop_back() else { return };
             self.cached -= entry.cached();
@@ -136,11 +137,11 @@ impl Log {
     }
 
     fn check_cached(&self) {
-        assert!(!self.entries.is_empty() || self.cached == 0, "only what is there is counted");
+        assert!(!self.entries.is_empty() || self.cached == 0, "an empty log must have no cached bytes");
     }
 
-    /// Forgets entries up to `at`.
-    fn forget(&mut self, at: LogPosition) {
+    /// Removes entries up to and including `at`.
+    fn forget/*=>purge*/(&mut self, at: LogPosition) {
         let mut count = (at.index + 1).saturating_sub(self.first());
         while count > 0 {
             let Some(entry) = self.entries.pop_front() else { break };
@@ -151,23 +152,23 @@ impl Log {
         self.purged = self.purged.max(Some(at));
     }
 
-    /// Switches to a snapshot at `at`: entries after it stay only if the log agrees with it.
+    /// Switches to a snapshot at `at`. Later entries are kept only if the log has the same term at that index.
     pub(super) fn install(&mut self, at: LogPosition) {
         let end = self.end();
         if self.get(at.index).is_none_or(|entry| entry.term != at.term) && self.purged != Some(at) {
             self.cut(self.first());
         }
         self.forget(at);
-        // An index can only be forgotten once; a snapshot may also take the log back to a lower term's place.
+        // `purge` only moves `purged` forward, but the snapshot's position may compare lower than the previous value.
         self.purged = Some(at);
-        assert!(self.entries.is_empty() || self.end() == end, "entries that stay keep their indexes");
+        assert!(self.entries.is_empty() || self.end() == end, "retained entries must keep their indexes");
         self.committed = self.committed.max(Some(at));
     }
 
-    /// Notes where an entry is, now that it is durable.
-    pub(super) fn placed(&mut self, index: u64, serial: u64, place: JournalPosition) {
+    /// Records the journal position of an entry that has become durable, unless it was replaced meanwhile.
+    pub(super) fn placed/*=>set_position*/(&mut self, index: u64, serial: u64, position: JournalPosition) {
         if let Some(entry) = self.get_mut(index).filter(|entry| entry.serial == serial) {
-            entry.place = Some(place);
+            entry.place = Some(position);
         }
     }
 
@@ -186,7 +187,8 @@ impl Log {
         while self.drop_oldest(last) {}
     }
 
-    /// False if the oldest payload is beyond index `last`, or not durable yet: then none behind it is.
+    /// Drops the oldest cached payload. Returns false if it is past index `last` or not yet durable, in which case no
+    /// later payload can be dropped either.
     fn drop_oldest(&mut self, last: u64) -> bool {
         let index = self.cached_from.max(self.first());
         let Some(entry) = self.get_mut(index).filter(|entry| index <= last && entry.place.is_some()) else {
@@ -217,8 +219,8 @@ impl StoredReplica {
         }
     }
 
-    /// Queues `records` if the log accepts them; the order of the queue is the order of the log's changes, because
-    /// the log stays locked.
+    /// Applies `change` to the log and queues the records that it returns. The log stays locked for both, so the
+    /// journal has the same order as the log.
     fn change(
         self: &Arc<Self>,
         inner: &Inner,
@@ -226,7 +228,7 @@ impl StoredReplica {
         change: impl FnOnce(&mut Log) -> io::Result<(Vec<(Record, Bytes)>, u64)>,
     ) {
         let mut log = self.log.lock();
-        let (done, refused) = match Self::usable(&log).and_then(|()| change(&mut log)) {
+        let (done, failure) = match Self::usable(&log).and_then(|()| change(&mut log)) {
             Ok((records, serial)) => {
                 let item = Item { group: Some(Arc::clone(self)), records, serial, done: Some(done) };
                 let closed = io::Error::new(io::ErrorKind::BrokenPipe, "the storage is closed");
@@ -236,12 +238,12 @@ impl StoredReplica {
         };
         drop(log);
         if let Some(done) = done {
-            done(Err(refused));
+            done(Err(failure));
         }
     }
 
     pub(super) fn append(self: &Arc<Self>, inner: &Inner, entries: Vec<LogEntry>, done: Done) {
-        // CRCs are made before the lock is taken.
+        // Compute the CRCs before taking the lock.
         let records: Vec<_> = entries
             .into_iter()
             .map(|entry| Record::with(Kind::Entry, self.id.0, entry.at.index, entry.at.term, entry.payload))
@@ -298,7 +300,7 @@ impl StoredReplica {
 
     pub(super) fn purge(self: &Arc<Self>, inner: &Inner, at: LogPosition, done: Done) {
         self.change(inner, done, |log| {
-            // What no checkpoint covers is still needed to build the state again.
+            // Entries after the last checkpoint are needed to rebuild the state.
             let covered = log.checkpoint.as_ref().map(MetaRef::at);
             let Some(at) = covered.map(|covered| if at.index > covered.index { covered } else { at }) else {
                 return Ok((Vec::new(), 0));
@@ -308,12 +310,12 @@ impl StoredReplica {
             }
             let end = log.end();
             log.forget(at);
-            assert_eq!(log.end(), end.max(at.index + 1), "a purge leaves the log's end where it is");
+            assert_eq!(log.end(), end.max(at.index + 1), "a purge must not move the log's end, except to the purge point");
             Ok((vec![Record::bare(Kind::Purge, 0, self.id.0, at.index, at.term)], 0))
         });
     }
 
-    /// Switches the log to a received snapshot; `payload` says where its state is.
+    /// Switches the log to a received snapshot. `payload` identifies the snapshot's state file.
     pub(super) fn install(self: &Arc<Self>, inner: &Inner, at: LogPosition, payload: Bytes, done: Done) {
         self.change(inner, done, |log| {
             log.install(at);
@@ -321,19 +323,19 @@ impl StoredReplica {
         });
     }
 
-    /// What a read finds in memory; `None`, if it has to begin on the disk.
+    /// Reads the cached entries at the start of `range`. Returns `None` if the first entry is only on disk.
     pub(super) fn read_cached(&self, range: &Range<u64>, bytes_max: usize) -> io::Result<Option<Vec<LogEntry>>> {
         let log = self.log.lock();
         let mut entries = Vec::new();
-        let mut room = bytes_max;
+        let mut budget = bytes_max;
         for index in range.start.max(log.first())..range.end {
             Self::usable(&log)?;
             let Some(entry) = log.get(index) else { break };
             let Some(payload) = &entry.payload else { return Ok((!entries.is_empty()).then_some(entries)) };
-            if payload.len() > room && !entries.is_empty() {
+            if payload.len() > budget && !entries.is_empty() {
                 break;
             }
-            room = room.saturating_sub(payload.len());
+            budget = budget.saturating_sub(payload.len());
             entries.push(LogEntry { at: LogPosition { term: entry.term, index }, payload: payload.clone() });
         }
         Ok(Some(entries))
@@ -355,13 +357,13 @@ impl StoredReplica {
         Ok(entries)
     }
 
-    /// The entry at `index`, if it is there and at most `room` bytes.
-    fn read_one(&self, inner: &Inner, index: u64, room: Option<usize>) -> io::Result<Option<(LogEntry, usize)>> {
+    /// Reads the entry at `index`, if it exists and has at most `budget` bytes.
+    fn read_one(&self, inner: &Inner, index: u64, budget: Option<usize>) -> io::Result<Option<(LogEntry, usize)>> {
         loop {
-            let (term, serial, bytes, crc, place) = {
+            let (term, serial, bytes, crc, position) = {
                 let log = self.log.lock();
                 Self::usable(&log)?;
-                let Some(entry) = log.get(index).filter(|entry| room.is_none_or(|room| entry.bytes as usize <= room))
+                let Some(entry) = log.get(index).filter(|entry| budget.is_none_or(|budget| entry.bytes as usize <= budget))
                 else {
                     return Ok(None);
                 };
@@ -370,21 +372,21 @@ impl StoredReplica {
                     (Some(payload), _) => {
                         return Ok(Some((LogEntry { at, payload: payload.clone() }, payload.len())));
                     }
-                    (None, Some(place)) => (entry.term, entry.serial, entry.bytes, entry.crc, place.clone()),
+                    (None, Some(position)) => (entry.term, entry.serial, entry.bytes, entry.crc, position.clone()),
                     (None, None) => return Err(io::Error::other("an entry is neither in memory nor on disk")),
                 }
             };
             inner.metrics.entries_read.inc();
-            match inner.journal.slots.read(&place, bytes, crc) {
+            match inner.journal.slots.read(&position, bytes, crc) {
                 Ok(payload) => {
                     let at = LogPosition { term, index };
                     return Ok(Some((LogEntry { at, payload }, bytes as usize)));
                 }
                 Err(error) => {
                     let mut log = self.log.lock();
-                    // The entry may have moved, or gone and its file been used again, meanwhile.
+                    // During the read, the entry may have been moved, or removed and its journal file reused.
                     let same = log.get(index).filter(|entry| entry.serial == serial).and_then(|now| now.place.as_ref());
-                    if same.is_none_or(|now| now.lsn != place.lsn) {
+                    if same.is_none_or(|now| now.lsn != position.lsn) {
                         continue;
                     }
                     if error.kind() == io::ErrorKind::InvalidData {
@@ -396,8 +398,9 @@ impl StoredReplica {
         }
     }
 
-    /// Notes that a segment failed a check. What is damaged is never served; the rest is until the group is fenced.
-    pub(super) fn note_damage(&self, inner: &Inner, error: &io::Error) {
+    /// Records that a segment failed verification. Corrupt batches are never served, but the others are until the group
+    /// is fenced.
+    pub(super) fn note_damage/*=>record_damage*/(&self, inner: &Inner, error: &io::Error) {
         let mut damage = self.damage.lock();
         if damage.is_none() {
             inner.metrics.segments_damaged.inc();
@@ -406,12 +409,12 @@ impl StoredReplica {
         }
     }
 
-    /// What was found wrong with its segments.
+    /// The corruption found in the segments, if any.
     pub(super) fn damage(&self) -> Option<String> {
         self.damage.lock().clone()
     }
 
-    /// Marks the group as damaged: nothing of it is read or written any more.
+    /// Marks the group as corrupt. All further reads and writes of its log fail.
     pub(super) fn fence(&self, log: &mut Log, inner: &Inner, reason: String) {
         if log.fenced.is_none() {
             tracing::error!(group = %self.id, reason, "a Raft group is fenced: its data failed an integrity check");
@@ -420,7 +423,8 @@ impl StoredReplica {
         }
     }
 
-    /// Writes entries that are in frames before `cutoff` again, so that these frames are no longer needed.
+    /// Rewrites the entries in frames before LSN `cutoff` at the head of the journal, so that those frames can be
+    /// released.
     pub(super) fn move_entries(self: &Arc<Self>, inner: &Inner, cutoff: u64) -> io::Result<()> {
         let old: Vec<(u64, u64)> = {
             let log = self.log.lock();

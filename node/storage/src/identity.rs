@@ -14,28 +14,28 @@ use super::envelope::{self, Magic};
 use weft_host::{Disk, Host};
 
 const MAGIC: &Magic = b"WEFTNODE";
-/// The version of all files of a folder together.
+/// The format version of the data directory as a whole.
 const VERSION: u32 = 1;
 const FILE: &str = "FORMAT";
-/// The folder in a data folder that takes its place: as long as it is there, `weft recover` has not come to its end.
+/// The subdirectory in which `weft recover` builds the replacement data. While it exists, the recovery is unfinished.
 pub const RECOVERING: &str = "recovering";
-/// What belongs to no state of a node: its lock, and what some file systems have at their root.
-const NOT_OURS: [&str; 2] = ["LOCK", "lost+found"];
-/// The same again: a damaged FORMAT is no reason for a node to lose its name.
+/// Entries that are not node state: the lock file, and a directory that some file systems create at their root.
+const NOT_OURS/*=>NON_STATE_FILES*/: [&str; 2] = ["LOCK", "lost+found"];
+/// A second copy of FORMAT, so that a node keeps its identity if one file is corrupt.
 const COPY: &str = "FORMAT.copy";
 
-/// Who this data folder belongs to (the FORMAT file).
+/// The identity of a data directory, stored in the FORMAT file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The store id, made at the folder's creation.
+    /// The store ID, generated when the directory is created.
     pub node: NodeId,
     /// The cluster; `None` until the node has joined one.
     pub cluster: Option<u64>,
-    /// Raised and synced at each open.
+    /// Incremented and synced each time the directory is opened.
     pub generation: Generation,
-    /// A secret made at creation, for stable QUIC reset keys.
+    /// A secret generated with the directory, from which stable QUIC reset keys are derived.
     pub secret: [u8; 32],
-    /// Drawn at each open.
+    /// A random ID, generated each time the directory is opened.
     #[serde(skip)]
     pub start: u64,
     /// The starts so far, including the current one.
@@ -51,11 +51,12 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// Reads FORMAT and its copy; `None` in a new folder. Of two that can be read the newer counts: the other was damaged, or a
-/// crash came between their writes.
+/// Reads FORMAT and its copy. Returns `None` for a new directory. If both are readable the newer is used, because a
+/// crash may have occurred between the two writes.
 ///
 /// # Errors
-/// `InvalidData`: neither can be read, they are of two folders, of an unknown version, or missing beside other files of ours.
+/// `InvalidData` if neither is readable, if they belong to different directories, if the version is unknown, or if both
+/// are missing although other node files exist.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> {
     let mut found: Vec<Identity> = Vec::new();
     let mut failed = None;
@@ -112,7 +113,7 @@ fn decode(path: &Path, bytes: &[u8]) -> io::Result<Identity> {
     Ok(Identity { lineage: Lineage::decode(&lineage).map_err(unreadable)?, ..identity })
 }
 
-/// The identity of this folder with its generation raised; made if the folder is new. Durable on return.
+/// Loads or creates the directory's identity and increments its generation. Durable on return.
 pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<Identity> {
     if disk.exists(&dir.join(RECOVERING)) {
         let dir = dir.display();
@@ -136,12 +137,13 @@ pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<I
     Ok(identity)
 }
 
-/// Deletes all files of ours, those that say whose they are last: cut short, the folder is still refused as what it was.
+/// Deletes all of the node's files. The identity files go last, so a partly erased directory is not mistaken for a new
+/// node.
 pub(super) fn erase(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let (whose, rest): (Vec<_>, Vec<_>) =
+    let (identity_files, rest): (Vec<_>, Vec<_>) =
         disk.list(dir)?.into_iter().partition(|name| [FILE, COPY].iter().any(|it| name == Path::new(it)));
     let foreign = |name: &PathBuf| NOT_OURS.iter().any(|other| name == Path::new(other));
-    for name in rest.into_iter().filter(|name| !foreign(name)).chain(whose) {
+    for name in rest.into_iter().filter(|name| !foreign(name)).chain(identity_files) {
         let path = dir.join(name);
         disk.remove(&path).or_else(|_| disk.remove_dir_all(&path))?;
     }

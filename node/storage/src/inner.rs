@@ -1,4 +1,4 @@
-//! The storage behind its handles.
+//! The shared state behind `Storage`, `GroupLog` and `Segments`.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -25,9 +25,9 @@ use super::space::{self, Space};
 use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, scrub, starts};
 use weft_host::{Disk, Host, Tasks};
 
-/// The log cache is looked after once per so many journal bytes.
+/// The log cache is trimmed at least once per this many journal bytes.
 const EVICT_EVERY_BYTES: u64 = 1 << 20;
-/// `close` gives up after this time.
+/// The maximum time that `close` waits.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Inner {
@@ -37,24 +37,25 @@ pub(super) struct Inner {
     pub(super) config: StorageConfig,
     pub(super) metrics: Metrics,
     pub(super) journal: Journal,
-    /// Of the last frame before this process.
+    /// The CRC of the last frame written before this process started.
     pub(super) prev_crc: u32,
     pub(super) files: Arc<Files>,
     pub(super) identity: Mutex<Identity>,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<StoredReplica>>>,
     pub(super) registered: Mutex<BTreeMap<u64, Arc<dyn Checkpointed>>>,
     pub(super) checkpoints: Mutex<Checkpoints>,
-    /// Checkpoints and installed snapshots, one at a time.
-    pub(super) changes: tokio::sync::Mutex<()>,
-    /// The folder's own small files, one change at a time. Links wait for them, and must not wait for a checkpoint.
-    small: tokio::sync::Mutex<()>,
+    /// Serializes checkpoints and snapshot installations.
+    pub(super) changes/*=>checkpoint_lock*/: tokio::sync::Mutex<()>,
+    /// Serializes writes of FORMAT and STARTS. Separate from `checkpoint_lock`, because link handshakes wait for these
+    /// writes and must not wait for a checkpoint.
+    small/*=>identity_lock*/: tokio::sync::Mutex<()>,
     pub(super) checkpoint_due: Notify,
     pub(super) spare_due: Notify,
     pub(super) closed: Notify,
     pub(super) space: Arc<Space>,
-    pub(super) lost: bool,
+    pub(super) lost/*=>has_lost_frames*/: bool,
     evict_bytes: Mutex<u64>,
-    asked: mpsc::Sender<oneshot::Sender<io::Result<()>>>,
+    asked/*=>checkpoint_requests*/: mpsc::Sender<oneshot::Sender<io::Result<()>>>,
     stopping: CancellationToken,
 }
 
@@ -85,11 +86,11 @@ impl Inner {
         let journal = Journal::new(slots, config.journal_slot_bytes.0, opened.lsn_next, opened.durable_lsn);
         let metrics = Metrics { files_open: files.open_count.clone(), ..Metrics::default() };
         metrics.groups_fenced.set(recovered.iter().filter(|group| group.fenced.is_some()).count() as i64);
-        let (asked, requests) = mpsc::channel(16);
+        let (checkpoint_requests, requests) = mpsc::channel(16);
         let checkpoints = Checkpoints {
             number: opened.manifest_number,
             meta_next: opened.meta_next,
-            // What was replayed counts: without a checkpoint the next start would replay it all again.
+            // Count the replayed bytes, because without a checkpoint the next start would replay them again.
             journal_bytes: opened.journal_bytes,
             ..Checkpoints::default()
         };
@@ -114,7 +115,7 @@ impl Inner {
             space,
             lost: opened.lost,
             evict_bytes: Mutex::default(),
-            asked,
+            asked: checkpoint_requests,
             stopping: tasks.stopping().clone(),
         });
         space::look(&inner).await;
@@ -133,7 +134,7 @@ impl Inner {
         self.groups.lock().get(&group.0).cloned()
     }
 
-    /// A number for a state file or a received snapshot.
+    /// Allocates a unique number for a state file, a received snapshot or a rewritten segment.
     pub(super) fn meta_number(&self) -> u64 {
         let mut counts = self.checkpoints.lock();
         counts.meta_next += 1;
@@ -154,7 +155,7 @@ impl Inner {
     }
 
     pub(super) async fn move_to_cluster(self: &Arc<Self>, cluster: u64) -> io::Result<()> {
-        // The operator has chosen this directory to found the recovered cluster, even if it is an old copy.
+        // The operator has chosen this directory to bootstrap the recovered cluster, even if it is an old copy.
         self.change_identity(|identity| {
             identity.cluster = Some(cluster);
             identity.lineage = Lineage::default();
@@ -164,7 +165,7 @@ impl Inner {
 
     /// Changes the identity. The change is durable on return.
     pub(super) async fn change_identity(self: &Arc<Self>, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
-        let _alone = self.small.lock().await;
+        let _exclusive = self.small.lock().await;
         let mut identity = self.identity.lock().clone();
         change(&mut identity);
         let inner = Arc::clone(self);
@@ -179,15 +180,15 @@ impl Inner {
         self.host.run_blocking(move || starts::read(&*inner.disk, &inner.dir)).await
     }
 
-    pub(super) async fn keep_starts(self: &Arc<Self>, newer: BTreeMap<NodeId, Start>) {
-        let _alone = self.small.lock().await;
+    pub(super) async fn keep_starts/*=>save_starts*/(self: &Arc<Self>, newer: BTreeMap<NodeId, Start>) {
+        let _exclusive = self.small.lock().await;
         let inner = Arc::clone(self);
-        let kept = self.host.run_blocking(move || {
+        let saved = self.host.run_blocking(move || {
             let mut all = starts::read(&*inner.disk, &inner.dir);
             all.extend(newer);
             starts::write(&*inner.disk, &inner.dir, &all)
         });
-        if let Err(error) = kept.await {
+        if let Err(error) = saved.await {
             tracing::warn!(%error, "cannot save the start records of other nodes");
         }
     }
@@ -195,18 +196,19 @@ impl Inner {
     pub(super) async fn create_group(self: &Arc<Self>, id: RaftGroup, replica: u64) -> io::Result<Arc<StoredReplica>> {
         let group = {
             let mut groups = self.groups.lock();
-            if let Some(there) = groups.get(&id.0) {
-                let fenced = there.log.lock().fenced.clone();
-                if there.replica == replica && fenced.is_none() {
-                    return Ok(Arc::clone(there));
+            if let Some(existing) = groups.get(&id.0) {
+                let fenced = existing.log.lock().fenced.clone();
+                if existing.replica == replica && fenced.is_none() {
+                    return Ok(Arc::clone(existing));
                 }
                 let fenced = fenced.map_or_else(String::new, |reason| format!(", fenced: {reason}"));
-                let message = format!("group {id} is on this node as replica {}{fenced}", there.replica);
+                let message = format!("group {id} is on this node as replica {}{fenced}", existing.replica);
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
             }
             let files = ShardFiles::new(Arc::clone(&self.files), group_dir(&self.dir, id, replica));
             let group = StoredReplica::new(id, replica, files, Log::default());
-            // Known to checkpoints before its record is written: a manifest may be early, never late.
+            // Insert the group before its record is queued. A manifest may list a group early, but must not omit it
+            // once the Create record is below the floor.
             groups.insert(id.0, Arc::clone(&group));
             group
         };
@@ -217,7 +219,7 @@ impl Inner {
 
     pub(super) async fn delete_group(self: &Arc<Self>, id: RaftGroup) -> io::Result<()> {
         self.registered.lock().remove(&id.0);
-        // A manifest may omit it before its record is written, but never name it after.
+        // A manifest may omit the group before its Delete record is written, but must never list it afterwards.
         let Some(group) = self.groups.lock().remove(&id.0) else { return Ok(()) };
         let (done, written) = oneshot::channel();
         {
@@ -272,18 +274,18 @@ impl Inner {
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
         let work = move || {
-            // It was given back, and somebody else may have begun with the folder.
+            // `close` released the lock, so another process may have opened the directory.
             let _lock = disk.lock(&dir.join("LOCK"))?;
             identity::erase(&*disk, &dir)
         };
         self.host.run_blocking(work).await
     }
 
-    /// A pause of whoever has met a full disk.
+    /// Triggers a free space check and sleeps before a write that hit a full disk is retried.
     ///
     /// # Errors
-    /// `BrokenPipe`: the storage stops.
-    pub(super) async fn wait_for_room(&self) -> io::Result<()> {
+    /// `BrokenPipe` if the storage is stopping.
+    pub(super) async fn wait_for_room/*=>wait_for_space*/(&self) -> io::Result<()> {
         self.space.due.notify_one();
         tokio::select! {
             biased;
@@ -314,7 +316,7 @@ impl Inner {
         self.groups.lock().values().any(|group| group.files.has_garbage())
     }
 
-    /// A frame of `bytes` bytes is durable.
+    /// Accounts for a durable frame of `bytes` bytes, and triggers a checkpoint, a spare file or cache eviction if due.
     pub(super) fn frame_written(&self, bytes: u64) {
         {
             let mut counts = self.checkpoints.lock();
@@ -341,7 +343,7 @@ impl Inner {
         }
     }
 
-    /// Drops payloads of the groups that hold more than their part, once all together hold more than `budget`.
+    /// If the log caches together exceed `budget`, evicts payloads from the groups that hold more than an equal share.
     fn evict(&self, budget: usize) {
         let groups: Vec<_> = self.groups.lock().values().cloned().collect();
         let held: Vec<_> = groups.iter().map(|group| group.log.lock().cached()).collect();
@@ -349,7 +351,7 @@ impl Inner {
         if held.iter().sum::<usize>() <= budget || holders == 0 {
             return;
         }
-        // Three quarters, so that the next frame does not start this again.
+        // Trim to three quarters of the budget, so that the next frame does not trigger eviction again.
         let part = budget / 4 * 3 / holders;
         for (group, bytes) in groups.iter().zip(held) {
             if bytes > part {

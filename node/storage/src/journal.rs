@@ -1,4 +1,4 @@
-//! The journal's queue and its task: gathers what waits into one frame, writes and syncs it, calls back.
+//! The journal's queue and its task, which gathers queued records into one frame, writes and syncs it, and calls back.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -17,19 +17,19 @@ use super::group::StoredReplica;
 use super::slots::{Slots, Target};
 use super::{Done, Inner, space};
 
-/// A frame takes more records while it is smaller than this (and than a slot).
+/// The size up to which items are added to a frame, further limited to half a journal file. One item may exceed it.
 const FRAME_BYTES_TARGET: usize = 4 << 20;
-/// How often a write under way is looked at before it is held to hang.
-const HANG_LOOKS: u32 = 8;
-/// After this time without a write a seal closes the last frame, so that rot in it is told from a torn tail.
+/// The number of intervals into which `hang_after` is divided. See `abort_if_hung`.
+const HANG_LOOKS/*=>HANG_CHECKS*/: u32 = 8;
+/// After this idle time a seal frame is written, so that corruption of the last frame is not mistaken for a torn tail.
 const SEAL_AFTER: Duration = Duration::from_secs(1);
 
-/// Records that belong together: in one frame, with one callback.
+/// Records that are written atomically in one frame and share one callback.
 pub(super) struct Item {
-    /// Whose; `None` for a seal.
+    /// The group of the records, or `None` for a seal or a barrier.
     pub(super) group: Option<Arc<StoredReplica>>,
     pub(super) records: Vec<(Record, Bytes)>,
-    /// Serial of the first `Entry` record; the others follow.
+    /// The serial of the first `Entry` record. The others have consecutive serials.
     pub(super) serial: u64,
     pub(super) done: Option<Done>,
 }
@@ -51,7 +51,7 @@ struct Queue {
     closed: bool,
 }
 
-/// What goes into one frame.
+/// The items of one frame.
 struct Batch {
     lsn: u64,
     items: Vec<Item>,
@@ -59,7 +59,7 @@ struct Batch {
     payload_bytes: usize,
 }
 
-/// What writes frames: moved to where work may block and back.
+/// The frame writer's state, which is moved to a blocking thread and back for each write.
 struct Writer {
     encoder: Encoder,
     prev_crc: u32,
@@ -71,7 +71,7 @@ fn item_bytes(item: &Item) -> usize {
 }
 
 impl Journal {
-    /// A journal whose next frame has `lsn_next`, after `durable_lsn`.
+    /// Creates a journal whose last durable frame is `durable_lsn` and whose next frame is `lsn_next`.
     pub(super) fn new(slots: Slots, slot_bytes: u64, lsn_next: u64, durable_lsn: u64) -> Journal {
         let items = Vec::new();
         let committed = BTreeMap::new();
@@ -80,8 +80,8 @@ impl Journal {
         Journal { slots, queue: Mutex::new(queue), wake: Notify::new(), target_bytes }
     }
 
-    /// Queues an item; its callback runs once it is durable. When the journal is closed the callback is returned:
-    /// the caller calls it, without a lock held.
+    /// Queues an item, whose callback runs once it is durable. If the journal is closed, returns the callback, which
+    /// the caller must call without holding a lock.
     #[must_use]
     pub(super) fn push(&self, item: Item) -> Option<Done> {
         let mut queue = self.queue.lock();
@@ -95,12 +95,12 @@ impl Journal {
         None
     }
 
-    /// Notes what is committed, for the next frame.
+    /// Records a group's commit position, to be written with a later frame.
     pub(super) fn note_committed(&self, group: &Arc<StoredReplica>, at: LogPosition) {
         self.queue.lock().committed.insert(group.id.0, (Arc::clone(group), at));
     }
 
-    /// Resolves when all that was queued before is durable.
+    /// Waits until all records queued so far are durable.
     pub(super) async fn barrier(&self) -> io::Result<()> {
         self.write(None, Vec::new()).await
     }
@@ -117,7 +117,7 @@ impl Journal {
         written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
     }
 
-    /// LSN of the next frame that will be gathered: what is queued from now on is in it or later.
+    /// The LSN of the next frame to be gathered. Records queued from now on go into that frame or a later one.
     pub(super) fn lsn_next(&self) -> u64 {
         self.queue.lock().lsn_next
     }
@@ -127,12 +127,12 @@ impl Journal {
         self.queue.lock().durable_lsn
     }
 
-    /// Bytes that wait.
+    /// The number of queued bytes.
     pub(super) fn queue_bytes(&self) -> usize {
         self.queue.lock().bytes
     }
 
-    /// Refuses all that comes from now on.
+    /// Rejects all further items.
     pub(super) fn close(&self) {
         self.queue.lock().closed = true;
         self.wake.notify_one();
@@ -157,7 +157,8 @@ impl Journal {
         let whole = count == queue.items.len();
         let mut items = if whole { std::mem::take(&mut queue.items) } else { queue.items.drain(..count).collect() };
         if records > 0 {
-            // What is committed may be in an item that waits for the next frame: without it a log would end before.
+            // Write commit positions only with the frame that empties the queue. Otherwise a position could refer to an
+            // entry in a later frame, and after a crash the log would end before its commit position.
             let committed = if whole { std::mem::take(&mut queue.committed) } else { BTreeMap::new() };
             let committed = committed.into_values().map(|(group, at)| {
                 let record = Record::bare(Kind::Committed, 0, group.id.0, at.index, at.term);
@@ -167,10 +168,10 @@ impl Journal {
             items.extend(committed);
             records += items.len() - before;
             queue.lsn_next += 1;
-            assert!(queue.lsn_next - 1 > queue.durable_lsn, "no frame takes the place of a durable one");
+            assert!(queue.lsn_next - 1 > queue.durable_lsn, "a frame must not reuse a durable LSN");
         }
         queue.bytes -= items[..count].iter().map(item_bytes).sum::<usize>();
-        assert!(!whole || queue.bytes == 0, "what waits is counted as long as it waits");
+        assert!(!whole || queue.bytes == 0, "an empty queue must count 0 bytes");
         Some(Batch { lsn: queue.lsn_next - 1, items, records, payload_bytes })
     }
 }
@@ -179,15 +180,16 @@ impl Writer {
     /// Writes a frame and syncs it.
     ///
     /// # Errors
-    /// `StorageFull`: nothing that counts was written, and the same may be tried again. Any other is final.
+    /// If `is_full` is true for the error, no durable data was changed and the write can be retried. Any other error is
+    /// fatal.
     fn write(&mut self, slots: &Slots, batch: &Batch) -> io::Result<(Target, u64)> {
         let bytes = frame_bytes(batch.records, batch.payload_bytes);
         let target = slots.place(bytes, batch.lsn, self.prev_crc)?;
         let records = || batch.items.iter().flat_map(|item| &item.records);
         let (frame, crc) = self.encoder.encode(batch.lsn, self.prev_crc, batch.records, records);
-        assert_eq!(frame.len() as u64, bytes, "a frame is as long as was counted");
+        assert_eq!(frame.len() as u64, bytes, "the encoded frame must have its computed size");
         target.file.write_at(frame, target.at)?;
-        // After a failed sync, of a full disk too, nobody knows what of the frame is there.
+        // After a failed sync the frame's state on disk is unknown, so even a full disk is reported as fatal.
         target.file.sync_data().map_err(|error| io::Error::other(format!("sync: {error}")))?;
         slots.written(&target, bytes, batch.lsn);
         self.prev_crc = crc;
@@ -236,15 +238,16 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
         }
         finish(batch.items);
     }
-    // The folder's lock is held until the last write has ended.
+    // The directory lock is held until the last write has finished.
     drop((writer, lock));
     inner.closed.notify_one();
     std::future::pending::<()>().await;
 }
 
-/// Writes a frame, however long the disk is full: nothing is acked meanwhile. Any other failure ends the process.
+/// Writes a frame, retrying for as long as the disk is full. Nothing is acknowledged meanwhile. Any other failure
+/// aborts the process.
 async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Writer, Batch, (Target, u64)) {
-    let mut waits = false;
+    let mut blocked = false;
     loop {
         let work = {
             let inner = Arc::clone(inner);
@@ -256,19 +259,19 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
         let (back, same, result) = unless_it_hangs(inner, inner.host.run_blocking(work)).await;
         match result {
             Ok(written) => {
-                if waits {
+                if blocked {
                     tracing::info!("journal writes have resumed");
                 }
                 return (back, same, written);
             }
             Err(error) if space::is_full(&error) => {
-                if !waits {
+                if !blocked {
                     let lack = space::lack(&error);
                     tracing::error!(%error, lack, "journal writes are blocked, which stalls this node");
                 }
-                waits = true;
+                blocked = true;
                 if inner.wait_for_room().await.is_err() {
-                    // The node stops without this frame, of which nobody was told that it is durable.
+                    // The node is stopping. The frame was never reported as durable, so it can be dropped.
                     std::future::pending::<()>().await;
                 }
             }
@@ -278,9 +281,9 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
     }
 }
 
-/// Waits for disk work; ends the process if it takes longer than `storage.hang_after`. Time in which the whole process
-/// stood still, as after SIGSTOP or on a host that was suspended, counts as one of [`HANG_LOOKS`] parts at most.
-async fn unless_it_hangs<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
+/// Waits for disk work, and aborts the process if it takes longer than `storage.hang_after`. The wait is divided into
+/// [`HANG_CHECKS`] intervals, so a pause of the whole process (SIGSTOP, a suspended host) uses up at most one.
+async fn unless_it_hangs/*=>abort_if_hung*/<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
     let hang_after = inner.config.hang_after;
     let mut work = std::pin::pin!(work);
     for _ in 0..HANG_LOOKS {
@@ -291,8 +294,8 @@ async fn unless_it_hangs<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
     inner.host.abort(&format!("a journal write has taken longer than {hang_after:?}: the disk is not responding"))
 }
 
-/// Tells the logs where their entries are.
-fn place(batch: &Batch, target: &Target) {
+/// Records the journal position of each written entry in its log.
+fn place/*=>record_positions*/(batch: &Batch, target: &Target) {
     let mut at = payload_start(batch.records);
     for item in &batch.items {
         let Some(group) = item.group.as_ref() else { continue };
@@ -312,7 +315,7 @@ fn place(batch: &Batch, target: &Target) {
         }
     }
     let end = payload_start(batch.records) as usize + batch.payload_bytes;
-    assert_eq!(at as usize, end, "each payload is where its log is told");
+    assert_eq!(at as usize, end, "recorded payload positions must match the frame layout");
 }
 
 fn finish(items: Vec<Item>) {

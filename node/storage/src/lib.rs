@@ -1,7 +1,36 @@
-//! A node's storage: the journal (write-ahead log) that all Raft groups share, the segments that hold events, and the checkpoints that
-//! allow journal files to be reused.
+//! A node's storage: the journal (write-ahead log) that all Raft groups share, the segments that hold events, and the
+//! checkpoints that allow journal files to be reused. This crate does not interpret Raft messages or replica state.
 //!
-//! This crate handles bytes and log positions. It does not interpret Raft messages or other crates' protobuf.
+//! [`Storage`] owns the data directory. It hands out a [`GroupLog`] per Raft group and [`Segments`] per shard. One task
+//! writes the journal and one takes checkpoints. Others monitor free space, preallocate journal files and scrub
+//! segments. All disk calls run in `Host::run_blocking`.
+//!
+//! # Protocol
+//!
+//! 1. **Write.** A change to a log takes effect in memory and is queued under the log's lock, so the journal has the
+//!    same order as the log. The journal task writes the queued records of all groups as one frame, syncs it, and only
+//!    then calls their [`WriteCallback`]s. Each frame has a log sequence number (LSN) and the previous frame's CRC.
+//! 2. **Apply.** Applied batches are appended to segments without a sync. Until a checkpoint covers them, the journal
+//!    holds their only durable copy.
+//! 3. **Checkpoint.** The checkpoint task notes the next LSN, freezes each replica's state together with its segment
+//!    lengths, and waits until all queued records are durable. It then syncs the segments and writes the state files,
+//!    MANIFEST and CURRENT, in that order. The manifest records the floor: the first frame that recovery needs. Only
+//!    then are journal files below the floor reused and the replicas allowed to purge their logs.
+//! 4. **Recover.** Recovery reads the newest readable manifest up to CURRENT, replays frames from its floor, and
+//!    truncates segments to their checkpointed lengths. Raft then applies the later entries again. A torn frame at the
+//!    end was never acknowledged and is dropped. A corrupt or missing frame fences the groups in it, or all groups if
+//!    its contents are unknown.
+//! 5. **Install a snapshot.** [`Staging`] writes and syncs the files under new names. One journal record then switches
+//!    to them atomically.
+//!
+//! # Invariants
+//!
+//! - A log is never purged past its last durable checkpoint.
+//! - A segment or state file is deleted only when neither of the last two manifests refers to it.
+//! - Data read from disk is returned as entries or batches only if its CRC matches. A fenced group accepts no log reads
+//!   or writes.
+//! - A failed sync of the journal or a checkpoint aborts the process, because the contents of the disk are then
+//!   unknown. A write that fails for lack of space or file descriptors ([`is_full`]) can be retried.
 
 mod checkpoint;
 mod config;
@@ -55,15 +84,15 @@ pub use segments::Extents;
 use segments::ShardFiles;
 use weft_host::{Host, Tasks};
 
-/// Called once, from the journal's task, when what it belongs to is durable, or will never be.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+/// Reports that a write is durable, or that it never will be. Called at most once: by the journal task, or on the
+/// caller's thread if the write is rejected.
+pub type Done/*=>WriteCallback*/ = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A log entry: `payload` is opaque here (an encoded `internal.v1.EntryPayload`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// Term and index.
     pub at: LogPosition,
-    /// The bytes.
     pub payload: Bytes,
 }
 
@@ -81,49 +110,50 @@ pub struct StoredVote {
 /// What a group's log held when it was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    /// All up to here is purged.
+    /// The last purged position.
     pub purged: Option<LogPosition>,
     /// The last entry, or `purged`.
     pub last: Option<LogPosition>,
     /// The last vote saved.
     pub vote: Option<StoredVote>,
-    /// The last committed position saved; may be behind.
+    /// The last commit position that was saved. It may lag behind the real one.
     pub committed: Option<LogPosition>,
 }
 
-/// A group found on disk at the start.
+/// A Raft group found on disk at startup.
 #[derive(Clone, Debug)]
 pub struct RecoveredGroup {
-    /// Which.
     pub group: RaftGroup,
     /// The replica id this data belongs to.
     pub replica: u64,
     /// The state of its last checkpoint (an encoded `ShardState` or `RegistryState`), if there was one, and
     /// the position it reflects. Entries after it are in the log and are applied again by Raft.
     pub checkpoint: Option<(LogPosition, Bytes)>,
-    /// If set, its data failed a check: it must not vote, ack or serve; the reason for a person.
+    /// Why the group is fenced, if its data failed an integrity check. A fenced replica must not vote, acknowledge or
+    /// serve.
     pub fenced: Option<String>,
 }
 
-/// A replica as a checkpoint keeps it.
-pub struct Frozen {
-    /// What is applied.
+/// A replica's state at one log position, captured for a checkpoint.
+pub struct Frozen/*=>FrozenReplica*/ {
+    /// The last applied position.
     pub at: LogPosition,
-    /// The encoded state at it.
+    /// The encoded state at that position.
     pub state: Bytes,
-    /// Of the same moment: see `Segments::extents`.
+    /// The segment lengths at that position. See `Segments::extents`.
     pub extents: Extents,
 }
 
 /// A replica that takes part in checkpoints.
 pub trait Checkpointed: Send + Sync + 'static {
-    /// The replica's present state. `None`: nothing was applied since the last checkpoint, and it is not wanted `anew`, because its
-    /// files are others.
-    fn freeze(&self, anew: bool) -> Option<Frozen>;
-    /// A checkpoint that covers `at` is durable: the log up to it may be purged.
+    /// Captures the replica's current state. Returns `None` if nothing was applied since the last checkpoint, unless
+    /// `force` is set, which means that compaction has replaced segment files.
+    fn freeze(&self, force: bool) -> Option<Frozen>;
+    /// Reports that a checkpoint covering `at` is durable, so the log may be purged up to `at`.
     fn checkpointed(&self, at: LogPosition);
-    /// Whether its events are read on this node. If not, they leave the page cache with the checkpoint that syncs them: there is more
-    /// room for those that are, and the next ones are written to pages that the system has at hand.
+    /// Whether this node serves reads of the replica's events. If not, the checkpoint that syncs the events evicts them
+    /// from the page cache. That leaves more cache for events that are read, and lets later writes use pages that are
+    /// already free.
     fn is_read(&self) -> bool {
         true
     }
@@ -136,11 +166,11 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Locks and opens (or creates) a data folder, recovers it and starts the journal and checkpoint tasks.
+    /// Locks, opens or creates a data directory, recovers it, and starts the storage's tasks.
     ///
     /// # Errors
-    /// Another process holds it; its format is unknown or of another node; the disk fails. The message
-    /// names the file and says what would be right.
+    /// Fails if another process holds the directory, if its format is unknown, if it mixes files of two nodes, or on a
+    /// disk error. The message names the file and the remedy.
     pub async fn open(
         host: Arc<dyn Host>,
         dir: PathBuf,
@@ -151,18 +181,18 @@ impl Storage {
         Ok((Storage { inner }, recovered))
     }
 
-    /// Who this folder belongs to.
+    /// The identity of this data directory.
     pub fn identity(&self) -> Identity {
         self.inner.identity.lock().clone()
     }
 
-    /// The newest start of each peer that this folder remembers.
+    /// The latest recorded start of each peer.
     pub async fn starts(&self) -> BTreeMap<NodeId, Start> {
         self.inner.starts().await
     }
 
-    /// Remembers starts of peers. A disk that does not take them is logged: what is known in memory stays known.
-    pub async fn keep_starts(&self, starts: BTreeMap<NodeId, Start>) {
+    /// Records the starts of peers. A write failure is only logged, because the caller still has them in memory.
+    pub async fn keep_starts/*=>save_starts*/(&self, starts: BTreeMap<NodeId, Start>) {
         self.inner.keep_starts(starts).await;
     }
 
@@ -183,23 +213,23 @@ impl Storage {
     /// Writes the cluster id into FORMAT, once.
     ///
     /// # Errors
-    /// `AlreadyExists` if another cluster's is there; the disk's.
+    /// `AlreadyExists` if the directory belongs to another cluster, or a disk error.
     pub async fn join_cluster(&self, cluster: u64) -> io::Result<()> {
         self.inner.join_cluster(cluster).await
     }
 
-    /// Writes another cluster's id into FORMAT: this one's goes on under it, after a majority was lost for good.
+    /// Replaces the cluster ID in FORMAT. Used by recovery from quorum loss, which continues under a new cluster ID.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub async fn move_to_cluster(&self, cluster: u64) -> io::Result<()> {
         self.inner.move_to_cluster(cluster).await
     }
 
-    /// Makes a group with its replica id; durable when it returns. Made again with the same replica, it is returned.
+    /// Creates a group with the given replica ID, durably. If that replica already exists, returns its log.
     ///
     /// # Errors
-    /// `AlreadyExists`: the group is there with another replica id, or fenced: delete it first.
+    /// `AlreadyExists` if the group exists with another replica ID or is fenced. Delete it first.
     pub async fn create_group(&self, group: RaftGroup, replica: u64) -> io::Result<GroupLog> {
         let group = self.inner.create_group(group, replica).await?;
         Ok(GroupLog { inner: Arc::clone(&self.inner), group })
@@ -211,58 +241,58 @@ impl Storage {
         Some(GroupLog { inner: Arc::clone(&self.inner), group })
     }
 
-    /// Removes a group, its log and its segments. Without effect if it is not there.
+    /// Deletes a group with its log and segments. Does nothing if the group does not exist.
     pub async fn delete_group(&self, group: RaftGroup) -> io::Result<()> {
         self.inner.delete_group(group).await
     }
 
-    /// The segments of a shard's replica. Of a group that does not exist: nothing can be read or written.
+    /// The segments of a shard's replica. If the group does not exist, reads and writes fail with `NotFound`.
     pub fn segments(&self, group: RaftGroup) -> Segments {
         Segments { inner: Arc::clone(&self.inner), group: self.inner.group(group) }
     }
 
-    /// Registers a replica for checkpoints; it is asked until the group is deleted.
+    /// Includes a replica in all checkpoints until its group is deleted.
     pub fn register(&self, group: RaftGroup, replica: Arc<dyn Checkpointed>) {
         self.inner.registered.lock().insert(group.0, replica);
     }
 
-    /// What was found wrong with a group's segments by a reader or the scrub, until the group is deleted. Its log is
-    /// sound, so that its replica can hand over before it is fenced.
+    /// The corruption that a reader or the scrub found in a group's segments, kept until the group is deleted. The log
+    /// is still intact, so the replica can transfer leadership before it is fenced.
     pub fn damage(&self, group: RaftGroup) -> Option<String> {
         self.inner.group(group)?.damage()
     }
 
-    /// Whether this folder has ever lost frames of its journal of which it is not known whom they concern. A group that
-    /// is not here may have been created, and have voted, in one of them: it must not come back under the replica id
-    /// that it may have had.
-    pub fn lost(&self) -> bool {
+    /// Whether this directory has ever lost journal frames whose contents are unknown. A group that is absent may have
+    /// been created, and may have voted, in such a frame, so it must not be recreated with a replica ID that it may
+    /// have had.
+    pub fn lost/*=>has_lost_frames*/(&self) -> bool {
         self.inner.lost
     }
 
-    /// Nothing of the group is read or written any more.
+    /// Marks a group as corrupt. All further reads and writes of its log fail.
     pub fn fence(&self, group: RaftGroup, reason: &str) {
         if let Some(group) = self.inner.group(group) {
             group.fence(&mut group.log.lock(), &self.inner, reason.to_owned());
         }
     }
 
-    /// Takes a checkpoint now and waits for it (stop, snapshot).
+    /// Takes a checkpoint now and waits until it is durable.
     pub async fn checkpoint(&self) -> io::Result<()> {
         self.inner.checkpoint().await
     }
 
-    /// True while free space is under the watermark: publishes are refused, all else goes on.
+    /// Whether free space is below the watermark. Publishes are then rejected, but all other writes continue.
     pub fn full(&self) -> bool {
         self.inner.space.full()
     }
 
-    /// Whether `full` was true at the last look (every second), published on change.
+    /// Watches the value of `full` as of the last free space check, which runs every second.
     pub fn full_watch(&self) -> watch::Receiver<bool> {
         self.inner.space.watch()
     }
 
-    /// True while the disk is full and the journal has no file left to go on in: what can be left out is left out.
-    pub fn cramped(&self) -> bool {
+    /// Whether free space is below the reserve and no journal file is free. Callers should then skip optional writes.
+    pub fn cramped/*=>is_critically_full*/(&self) -> bool {
         self.inner.space.scarce() && self.inner.journal.slots.count().1 == 0
     }
 
@@ -274,28 +304,27 @@ impl Storage {
         self.inner.admit_catch_up(bytes)
     }
 
-    /// What the storage counts, to be registered.
     pub fn metrics(&self) -> &Metrics {
         &self.inner.metrics
     }
 
-    /// Flushes, takes a last checkpoint, writes a seal and releases the lock. To be called before the tasks are
-    /// told to stop: after that there is nobody left to write.
+    /// Takes a final checkpoint, seals the journal and releases the directory lock. Call this before stopping the
+    /// tasks, because they do the writing.
     pub async fn close(&self) {
         self.inner.close().await;
     }
 
-    /// Deletes all that the node has written into its folder, once it is closed and the tasks have ended: whoever starts with it
-    /// next is a new node.
+    /// Deletes all of the node's files, so that the next process to use the directory starts as a new node. Call this
+    /// after `close`, once the tasks have ended.
     ///
     /// # Errors
-    /// The disk's. The folder is still this node's then.
+    /// A disk error. The directory then keeps this node's identity.
     pub async fn erase(&self) -> io::Result<()> {
         self.inner.erase().await
     }
 }
 
-/// The log of one group. Cheap to clone. Writes are ordered as called, over all kinds.
+/// The log of one Raft group. Cheap to clone. Writes of all kinds become durable in call order.
 #[derive(Clone)]
 pub struct GroupLog {
     inner: Arc<Inner>,
@@ -303,17 +332,17 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
-    /// What the log holds.
+    /// The log's bounds, vote and commit position.
     pub fn state(&self) -> LogState {
         self.group.log.lock().state()
     }
 
-    /// The term of an entry that is here, or was purged last.
+    /// The term of the entry at `index`, if it is in the log or is the last purged entry.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.group.log.lock().term_at(index)
     }
 
-    /// How many of the entries up to and including index `last`, counted backwards, have no more than `bytes_max` of payload together.
+    /// Counts entries backwards from index `last`, inclusive, while their payloads total at most `bytes_max`.
     pub fn count_within(&self, last: u64, bytes_max: u64) -> u64 {
         self.group.log.lock().count_within(last, bytes_max)
     }
@@ -323,8 +352,8 @@ impl GroupLog {
         self.group.replica
     }
 
-    /// Appends entries, dense after the last. Readable when this returns; durable when `done` is called. Entries
-    /// that do not follow the last are refused through `done`, all of them. A payload is at most 1 GiB.
+    /// Appends entries, which are readable on return and durable when `done` is called. If their indexes do not follow
+    /// the last entry without a gap, all are rejected through `done`. A payload must not exceed 1 GiB.
     pub fn append(&self, entries: Vec<LogEntry>, done: Done) {
         self.group.append(&self.inner, entries, done);
     }
@@ -334,13 +363,13 @@ impl GroupLog {
         self.group.save_vote(&self.inner, vote, done);
     }
 
-    /// Notes what is committed, with the next frame that is written anyway.
+    /// Records the commit position. It is written with the next frame and never causes a write of its own.
     pub fn save_committed(&self, at: LogPosition) {
         self.group.save_committed(&self.inner, at);
     }
 
-    /// Says that entries up to and including index `last` will hardly be read again: those that are durable leave memory, which the
-    /// next ones can then use while the processor's caches still have it.
+    /// Hints that entries up to and including index `last` are unlikely to be read again. Durable ones are dropped from
+    /// memory, so that new entries can reuse it while it is still in the CPU cache.
     pub fn release(&self, last: u64) {
         self.group.log.lock().release(last);
     }
@@ -350,14 +379,15 @@ impl GroupLog {
         self.group.truncate_after(&self.inner, last, done);
     }
 
-    /// Forgets entries up to and including `at`; without effect on what a checkpoint does not cover.
+    /// Purges entries up to and including `at`, but never past the last checkpoint.
     pub fn purge(&self, at: LogPosition, done: Done) {
         self.group.purge(&self.inner, at, done);
     }
 
-    /// Entries of `range` that exist, in order, from the first on while they fit `bytes_max` (at least one).
-    /// What is in memory does not wait for what follows it on the disk: fewer may come than fit.
-    /// An entry read back from disk has its CRC checked; a mismatch is `InvalidData` and fences the group.
+    /// Reads the existing entries of `range` in order, up to `bytes_max` but at least one. The result may be shorter
+    /// than the limit allows: cached entries are returned without waiting for later ones on disk.
+    ///
+    /// An entry read from disk is verified against its CRC. A mismatch returns `InvalidData` and fences the group.
     pub async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         if let Some(entries) = self.group.read_cached(&range, bytes_max)? {
             return Ok(entries);
@@ -375,14 +405,13 @@ pub struct Segments {
     group: Option<Arc<StoredReplica>>,
 }
 
-/// A segment file that a snapshot names.
+/// A segment file in a snapshot's manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// The partition.
     pub partition: PartitionId,
-    /// The offset of its first event; with the partition it names the file.
+    /// The segment's base offset. Together with the partition, it identifies the file.
     pub base: Offset,
-    /// Bytes that count.
+    /// The length of the prefix of the file that belongs to the snapshot.
     pub bytes: u64,
     /// CRC-32C of those bytes.
     pub crc: u32,
@@ -403,40 +432,42 @@ impl Segments {
         self.inner.host.run_blocking(move || work(&files)).await
     }
 
-    /// Appends a stamped batch (weft-batch: `header` and `body` are parts of one batch) to a partition, in memory.
-    /// Readers see it at once. It is written by `flush`, and not durable before the next checkpoint: the journal still
-    /// has it.
+    /// Appends a stamped batch, given as `header` and `body`, to a partition's write buffer. Readers see it
+    /// immediately. `flush` writes it and the next checkpoint makes it durable. Until then the journal holds the
+    /// durable copy.
     ///
     /// # Errors
-    /// `InvalidData`: header, body and `base` do not belong together, or `base` does not follow.
+    /// `InvalidData` if header, body and `base` do not match, or if `base` is not the partition's end.
     pub fn append(&self, partition: PartitionId, base: Offset, header: Bytes, body: Bytes) -> io::Result<()> {
         self.files()?.append(partition, base, (header, body), false)
     }
 
-    /// As `append`, and the batch is the first of a new segment, however small the last one is.
+    /// Like `append`, but starts a new segment even if the last one is not full.
     ///
     /// # Errors
-    /// As of `append`.
-    pub fn begin(&self, partition: PartitionId, base: Offset, header: Bytes, body: Bytes) -> io::Result<()> {
+    /// See `append`.
+    pub fn begin/*=>append_to_new_segment*/(&self, partition: PartitionId, base: Offset, header: Bytes, body: Bytes) -> io::Result<()> {
         self.files()?.append(partition, base, (header, body), true)
     }
 
-    /// Whether 128 KiB or more wait for `flush`. Less waits for more, at most until the next checkpoint.
-    pub fn is_due(&self) -> bool {
+    /// Whether at least 128 KiB are buffered. Smaller amounts are written by the next checkpoint at the latest.
+    pub fn is_due/*=>needs_flush*/(&self) -> bool {
         self.files().is_ok_and(|files| files.is_due())
     }
 
-    /// Writes what `append` buffered, one write per file.
+    /// Writes the buffered batches, with one write per file.
     ///
     /// # Errors
-    /// One of which [`is_full`] is true: nothing is lost, the next call tries again. Any other is the disk's.
+    /// A disk error. If [`is_full`] is true for it, nothing is lost and the next call retries.
     pub async fn flush(&self) -> io::Result<()> {
         self.run(|files| weft_host::Stage::Segments.run(|| files.flush())).await
     }
 
-    /// Stored batches from the one that contains `from` on, while they fit `bytes_max` (at least one), in
-    /// order; empty at the end. What is not written yet comes from memory. Each batch's CRCs are checked: a bad one is
-    /// `InvalidData`, never returned, and noted as damage of the group.
+    /// Reads batches in order, starting with the one that contains `from`, up to `bytes_max` but at least one. The
+    /// result is empty at the end of the partition. Buffered batches are read from memory.
+    ///
+    /// A batch whose CRC does not match is never returned: the read fails with `InvalidData` and the corruption is
+    /// recorded for the group.
     pub async fn read(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<Vec<Bytes>> {
         let waiting = self.files()?.read_waiting(partition, from, bytes_max)?;
         if !waiting.is_empty() {
@@ -456,13 +487,13 @@ impl Segments {
         self.files().map_or(0, |files| files.bytes(partition))
     }
 
-    /// The segments of a partition, in order; `newest` is left out.
-    pub fn held(&self, partition: PartitionId) -> Vec<retention::Segment> {
+    /// Lists a partition's segments in order, for retention. `newest` is not filled in.
+    pub fn held/*=>list*/(&self, partition: PartitionId) -> Vec<retention::Segment> {
         self.files().map(|files| files.held(partition)).unwrap_or_default()
     }
 
-    /// Lets go of the segments of a partition that end at `start` or before (unlinked once no checkpoint, snapshot or reader needs
-    /// them).
+    /// Drops a partition's segments that end at or before `start`. Their files are deleted once no checkpoint, snapshot
+    /// or reader needs them.
     pub fn trim(&self, partition: PartitionId, start: Offset) -> io::Result<()> {
         self.files()?.trim(partition, start);
         Ok(())
@@ -474,15 +505,16 @@ impl Segments {
         Ok(())
     }
 
-    /// How much of each file belongs to what is appended so far. To be taken together with the replica's state.
+    /// The current length of each segment, including buffered batches. Capture it atomically with the replica's state.
     pub fn extents(&self) -> Extents {
         self.files().map(|files| files.extents()).unwrap_or_default()
     }
 
-    /// The files that hold `extents`, written and pinned until the returned guard drops.
+    /// Writes any buffered part of `extents` and lists their files, which are pinned until the returned guard is
+    /// dropped.
     ///
     /// # Errors
-    /// As `flush`.
+    /// See `flush`.
     pub async fn manifest(&self, extents: Extents) -> io::Result<(Vec<SegmentInfo>, Box<dyn Send + Sync>)> {
         self.run(move |files| {
             files.write(&extents)?;
@@ -491,18 +523,18 @@ impl Segments {
         .await
     }
 
-    /// Reads a part of a named file, for a peer that installs a snapshot; shorter at the end of what was named.
+    /// Reads part of a file from `manifest`, for a peer that installs a snapshot. The read stops at `file.bytes`.
     pub async fn read_file(&self, file: &SegmentInfo, at: u64, bytes: usize) -> io::Result<Bytes> {
         let file = file.clone();
         self.run(move |files| files.read_file(&file, at, bytes)).await
     }
 
-    /// Starts to receive a snapshot: says which files of `wanted` are missing or differ here.
+    /// Starts receiving a snapshot. The result lists the files of `wanted` that are missing or differ on this node.
     ///
     /// # Errors
-    /// One of which [`is_full`] is true: they would take the disk to its watermark.
+    /// `StorageFull` if the missing files would take free space below the watermark.
     pub async fn stage(&self, wanted: Vec<SegmentInfo>) -> io::Result<Staging> {
-        // What waits may be what is missing.
+        // Files are compared by their written bytes, so buffered batches would count as missing.
         self.flush().await?;
         let missing = || io::Error::new(io::ErrorKind::NotFound, "the group does not exist on this node");
         let group = self.group.as_ref().ok_or_else(missing)?;

@@ -1,4 +1,4 @@
-//! What a checkpoint writes: MANIFEST, CURRENT and one state file per group.
+//! The files that a checkpoint writes: MANIFEST, CURRENT and one state file per group.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ const CURRENT_MAGIC: &Magic = b"WEFTCURR";
 const META_MAGIC: &Magic = b"WEFTMETA";
 const VERSION: u32 = 1;
 
-/// Names a group's state file.
+/// A reference to a group's state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MetaRef {
-    /// Grows over all groups; names the file.
+    /// The number in the file's name. It increases across all groups.
     pub(super) number: u64,
     pub(super) term: u64,
     pub(super) index: u64,
@@ -33,13 +33,14 @@ impl MetaRef {
     }
 }
 
-/// A segment file as a checkpoint knows it.
+/// A segment file as recorded in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileRecord {
     pub(super) topic: u32,
     pub(super) index: u32,
     pub(super) base: u64,
-    /// 0, or the number of the snapshot that it came with, or of its rewriting.
+    /// Distinguishes files with the same base offset: 0, or the number of the snapshot or rewrite that created the
+    /// file.
     pub(super) version: u64,
     pub(super) bytes: u64,
     pub(super) crc: u32,
@@ -113,7 +114,8 @@ pub(super) fn unpack_vote((term, voted_for, committed): (u64, Option<u64>, bool)
     StoredVote { term, voted_for, committed }
 }
 
-/// The folder of a group's replica: a deleted replica's files do not meet those of its successor.
+/// The directory of a group's replica. It includes the replica ID, so that a deleted replica's files never mix with its
+/// successor's.
 pub(super) fn group_dir(dir: &Path, group: RaftGroup, replica: u64) -> PathBuf {
     let name = group.shard().map_or_else(|| "registry".to_owned(), |shard| format!("shard-{}", shard.0));
     dir.join(name).join(format!("r{replica}"))
@@ -135,7 +137,7 @@ pub(super) fn write_meta(disk: &dyn Disk, group_dir: &Path, number: u64, meta: &
     Ok(MetaRef { number, term: meta.term, index: meta.index, crc: crc32c::crc32c(&bytes) })
 }
 
-/// Reads the state file that `which` names.
+/// Reads and verifies the state file that `which` refers to.
 pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> io::Result<Meta> {
     let path = meta_path(group_dir, which.number);
     let bytes = envelope::read_file(disk, &path)?;
@@ -157,7 +159,7 @@ pub(super) fn write_manifest(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -
     envelope::replace(disk, &dir.join("CURRENT"), &current)
 }
 
-/// All manifests that can be read, the one to use first; and what was found wrong.
+/// Returns the readable manifests up to the one in CURRENT, newest first, and the problems found.
 pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Manifest>, Vec<String>)> {
     let mut problems = Vec::new();
     let current_path = dir.join("CURRENT");
@@ -166,7 +168,7 @@ pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Man
             .and_then(|bytes| envelope::unseal(&current_path, CURRENT_MAGIC, VERSION, &bytes))
             .map_err(|error| problems.push(error.to_string()))
             .ok(),
-        // A crash before the first switch: the first manifest, if any, says nothing that the journal does not say.
+        // No checkpoint has completed, so the journal still holds everything that a first manifest would.
         false => return Ok((Vec::new(), problems)),
     };
     let mut manifests: Vec<Manifest> = Vec::new();

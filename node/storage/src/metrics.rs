@@ -1,4 +1,4 @@
-//! What the storage counts.
+//! Storage metrics.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -14,23 +14,23 @@ pub struct Metrics {
     pub frame_bytes: Counter,
     /// Seconds that a frame took to write and sync.
     pub frame_seconds: Histogram,
-    /// Bytes that wait for the next frame.
+    /// Bytes queued for the next frame.
     pub queue_bytes: Gauge,
     /// Seconds that a checkpoint took.
     pub checkpoint_seconds: Histogram,
     /// Bytes free on the file system.
     pub free_bytes: Gauge,
-    /// 1 while publishes are refused for want of space.
+    /// 1 while publishes are rejected for lack of space.
     pub full: Gauge,
-    /// Journal files, and how often one was made free again.
+    /// The number of journal files.
     pub slots: Gauge,
-    /// See `slots`.
+    /// Journal files freed for reuse.
     pub slots_recycled: Counter,
     /// Segment files that are open.
     pub files_open: Gauge,
-    /// Groups fenced because of damage.
+    /// Groups fenced because of corruption.
     pub groups_fenced: Gauge,
-    /// Groups in whose segments a reader or the scrub found damage.
+    /// Groups in whose segments a reader or the scrub found corruption.
     pub segments_damaged: Counter,
     /// Bytes of segments that the scrub has checked.
     pub scrubbed_bytes: Counter,
@@ -67,7 +67,6 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Registers all.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_storage_frames", "Number of journal (WAL) frames written", self.frames.clone());
         registry.register(

@@ -1,4 +1,4 @@
-//! Opening a data folder: repairs what recovery found unfinished and builds the storage on it.
+//! Opens a data directory: removes the unfinished writes that recovery found, and builds the in-memory state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,11 +20,11 @@ use super::space::{self, Space};
 use super::{RecoveredGroup, StorageConfig};
 use weft_host::{Disk, Host, Open};
 
-/// There once journal frames are lost; what was wrong, for a person.
+/// A marker file, created when journal frames with unknown contents are lost. It describes the problem for operators.
 const DAMAGED: &str = "DAMAGED";
 
-/// A folder that is open.
-pub(super) struct Opened {
+/// The state recovered from a data directory.
+pub(super) struct Opened/*=>OpenedDirectory*/ {
     pub(super) identity: Identity,
     pub(super) slots: Slots,
     pub(super) groups: BTreeMap<u64, Arc<StoredReplica>>,
@@ -35,14 +35,14 @@ pub(super) struct Opened {
     pub(super) durable_lsn: u64,
     pub(super) manifest_number: u64,
     pub(super) meta_next: u64,
-    /// Bytes of the journal files that were replayed, save the last.
+    /// The size of all replayed journal files but one, as an estimate of the replayed bytes.
     pub(super) journal_bytes: u64,
     pub(super) problems: Vec<String>,
-    /// See `Storage::lost`.
+    /// See `Storage::has_lost_frames`.
     pub(super) lost: bool,
 }
 
-/// Recovers a folder whose lock is held, or makes a new one.
+/// Recovers a data directory, or initializes a new one. The caller holds its lock.
 pub(super) fn open(
     host: &dyn Host,
     disk: &Arc<dyn Disk>,
@@ -50,11 +50,11 @@ pub(super) fn open(
     config: &StorageConfig,
     space: &Arc<Space>,
 ) -> io::Result<Opened> {
-    // The folder itself must survive as well.
+    // Sync the parent, so that the directory itself survives a crash.
     for above in dir.ancestors().skip(1).take(1).filter(|above| !above.as_os_str().is_empty()) {
         disk.sync_dir(above)?;
     }
-    // What follows needs a little room.
+    // The following steps need some free space.
     space::release_ballast(&**disk, dir, config)?;
     let identity = identity::open(host, &**disk, dir)?;
     let journal = dir.join("journal");
@@ -66,16 +66,16 @@ pub(super) fn open(
     let mut meta_next = loaded.manifest.meta_next.max(1);
     let mut groups = BTreeMap::new();
     let mut recovered = Vec::new();
-    let mut folders = BTreeSet::new();
+    let mut replica_dirs = BTreeSet::new();
     for (id, found) in std::mem::take(&mut loaded.groups) {
         let group = RaftGroup(id);
-        let folder = group_dir(dir, group, found.replica);
+        let replica_dir = group_dir(dir, group, found.replica);
         meta_next = meta_next.max(found.checkpoint.as_ref().map_or(0, |meta| meta.number) + 1);
-        let shard = ShardFiles::new(Arc::clone(&files), folder.clone());
+        let shard = ShardFiles::new(Arc::clone(&files), replica_dir.clone());
         if found.fenced.is_none() {
             repair(&**disk, &shard, &found, &loaded.metas)?;
         }
-        folders.insert(folder);
+        replica_dirs.insert(replica_dir);
         recovered.push(RecoveredGroup {
             group,
             replica: found.replica,
@@ -90,7 +90,7 @@ pub(super) fn open(
     }
     let lost = note_loss(&**disk, dir, &loaded)?;
     if loaded.problems.is_empty() {
-        remove_strangers(&**disk, dir, &folders);
+        remove_strangers(&**disk, dir, &replica_dirs);
     }
     Ok(Opened {
         lsn_next: (identity.generation.0 << GENERATION_SHIFT).max(loaded.scan.lsn_max + 1),
@@ -116,9 +116,9 @@ pub(super) fn open(
     })
 }
 
-/// Whether this folder has ever lost journal frames of which it is not known whom they concern: kept in a file of its own,
-/// because the damage itself goes when the journal is used again.
-fn note_loss(disk: &dyn Disk, dir: &Path, loaded: &Loaded) -> io::Result<bool> {
+/// Returns whether this directory has ever lost journal frames with unknown contents. The fact is stored in a marker
+/// file, because the evidence disappears when the journal file is reused.
+fn note_loss/*=>record_frame_loss*/(disk: &dyn Disk, dir: &Path, loaded: &Loaded) -> io::Result<bool> {
     let path = dir.join(DAMAGED);
     if disk.exists(&path) {
         return Ok(true);
@@ -141,7 +141,7 @@ fn log_of(found: LoadedGroup) -> Log {
     let mut log = Log::default();
     (log.purged, log.vote, log.committed) = (found.purged, found.vote, found.committed);
     log.checkpoint = found.checkpoint;
-    // The log of a fenced group has holes; nobody may use it.
+    // The log of a fenced group may have gaps and must not be used.
     if found.fenced.is_none() {
         for (_, entry) in found.entries {
             log.push(entry.term, entry.bytes, entry.crc, Some(entry.place), None);
@@ -151,7 +151,8 @@ fn log_of(found: LoadedGroup) -> Log {
     log
 }
 
-/// Cuts segments to what the checkpoint says and removes files that it does not name: they are made again from the log.
+/// Truncates segments to their checkpointed lengths and deletes files that the checkpoint does not list. Raft recreates
+/// that data from the log.
 fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: &[u64]) -> io::Result<()> {
     let mut segments = Vec::new();
     for file in found.meta.iter().flat_map(|meta| &meta.files) {
@@ -190,8 +191,8 @@ fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: 
     Ok(())
 }
 
-/// Removes the folders of replicas that are no more. A failure only costs space.
-fn remove_strangers(disk: &dyn Disk, dir: &Path, folders: &BTreeSet<PathBuf>) {
+/// Deletes the directories of replicas that do not exist. A failure only costs space.
+fn remove_strangers/*=>remove_orphaned_dirs*/(disk: &dyn Disk, dir: &Path, replica_dirs: &BTreeSet<PathBuf>) {
     for name in disk.list(dir).unwrap_or_default() {
         let is_ours = name.to_str().is_some_and(|name| name.starts_with("shard-") || name == "registry");
         if !is_ours {
@@ -199,7 +200,7 @@ fn remove_strangers(disk: &dyn Disk, dir: &Path, folders: &BTreeSet<PathBuf>) {
         }
         for replica in disk.list(&dir.join(&name)).unwrap_or_default() {
             let path = dir.join(&name).join(replica);
-            if !folders.contains(&path) {
+            if !replica_dirs.contains(&path) {
                 drop(disk.remove_dir_all(&path));
             }
         }

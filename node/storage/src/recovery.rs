@@ -1,4 +1,4 @@
-//! What a data folder holds: manifest, state files and the journal put together. Reads only.
+//! Reconstructs a data directory's state from the manifest, the state files and the journal. Never writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,19 +13,19 @@ use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef, Switch};
 use super::scan::{self, Event, Scan};
 use weft_host::{Disk, Open};
 
-/// LSNs of a generation start at generation << this: those of a torn frame are never given again.
+/// A generation's LSNs start at `generation << GENERATION_SHIFT`, so the LSN of a torn frame is never reused.
 pub(super) const GENERATION_SHIFT: u32 = 40;
 
-/// A log entry found.
+/// A log entry found in the journal.
 #[derive(Clone, Debug)]
 pub(super) struct LoadedEntry {
     pub(super) term: u64,
-    pub(super) place: JournalPosition,
+    pub(super) place/*=>position*/: JournalPosition,
     pub(super) bytes: u32,
     pub(super) crc: u32,
 }
 
-/// A group found.
+/// A Raft group's recovered state.
 #[derive(Debug, Default)]
 pub(super) struct LoadedGroup {
     pub(super) replica: u64,
@@ -33,28 +33,28 @@ pub(super) struct LoadedGroup {
     pub(super) committed: Option<LogPosition>,
     pub(super) purged: Option<LogPosition>,
     pub(super) checkpoint: Option<MetaRef>,
-    /// What `checkpoint` names.
+    /// The contents of the state file that `checkpoint` refers to.
     pub(super) meta: Option<Meta>,
     pub(super) entries: BTreeMap<u64, LoadedEntry>,
     pub(super) fenced: Option<String>,
 }
 
-/// A folder's content.
-pub(super) struct Loaded {
+/// A data directory's recovered state.
+pub(super) struct Loaded/*=>LoadedDirectory*/ {
     pub(super) manifest: Manifest,
-    /// State files that a readable manifest names, by number.
+    /// The numbers of the state files that any readable manifest refers to.
     pub(super) metas: Vec<u64>,
     pub(super) groups: BTreeMap<u64, LoadedGroup>,
     pub(super) scan: Scan,
-    /// The last whole frame: its LSN and CRC.
+    /// The LSN and CRC of the last complete frame.
     pub(super) last: (u64, u32),
-    /// Frames were lost of which it is not known whom they concern.
+    /// Whether frames with unknown contents were lost.
     pub(super) lost: bool,
-    /// What a person should know.
+    /// Descriptions of the corruption found, for operators.
     pub(super) problems: Vec<String>,
 }
 
-/// Reads manifest, journal, state files, and looks whether the segments are there.
+/// Reads the manifest, the journal and the state files, and checks that the segments exist and are long enough.
 pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Loaded> {
     let (manifests, problems) = meta::read_manifests(disk, dir)?;
     let metas = manifests.iter().flat_map(|manifest| &manifest.groups);
@@ -75,33 +75,33 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Loaded> {
 }
 
 impl Loaded {
-    /// Applies the journal's frames in order; damage fences the groups that it concerns.
+    /// Applies the journal's frames in order. Corruption fences the affected groups.
     fn replay(&mut self) {
         let events = std::mem::take(&mut self.scan.events);
-        let mut rotten = 0;
-        let mut rotten_known = true;
-        let mut last_rotten = 0;
+        let mut corrupt = 0;
+        let mut corrupt_groups_known = true;
+        let mut last_corrupt = 0;
         for (lsn, event) in events {
             match event {
                 Event::Rotten(groups) => {
-                    (rotten, last_rotten) = (rotten + 1, lsn);
-                    rotten_known &= groups.is_some();
+                    (corrupt, last_corrupt) = (corrupt + 1, lsn);
+                    corrupt_groups_known &= groups.is_some();
                     self.damage(&format!("journal frame {lsn} does not match its CRC"), groups.as_deref());
                 }
                 Event::Frame(slot, frame) => {
                     let (last_lsn, last_crc) = self.last;
-                    let whole = frame.prev_crc == last_crc;
-                    let explained = rotten > 0 && rotten_known && frame.lsn - last_lsn == rotten + 1;
-                    if !whole && !explained {
+                    let chained = frame.prev_crc == last_crc;
+                    let explained = corrupt > 0 && corrupt_groups_known && frame.lsn - last_lsn == corrupt + 1;
+                    if !chained && !explained {
                         self.damage(&format!("journal frames between {last_lsn} and {lsn} are missing"), None);
                     }
                     self.last = (frame.lsn, frame.crc);
-                    (rotten, rotten_known) = (0, true);
+                    (corrupt, corrupt_groups_known) = (0, true);
                     self.apply(slot, &frame);
                 }
             }
         }
-        let end = self.last.0.max(last_rotten);
+        let end = self.last.0.max(last_corrupt);
         let durable = self.manifest.durable_lsn;
         if end < durable && durable >= self.manifest.floor_lsn {
             self.damage(&format!("the journal ends at frame {end}, but was durable up to {durable}"), None);
@@ -129,12 +129,12 @@ impl Loaded {
             if bytes.is_some() {
                 payload = payloads.next();
             }
-            let place = JournalPosition { slot, frame: frame.start, at: *at, lsn: frame.lsn };
-            self.record(record, place, bytes);
+            let position = JournalPosition { slot, frame: frame.start, at: *at, lsn: frame.lsn };
+            self.record(record, position, bytes);
         }
     }
 
-    fn record(&mut self, record: &Record, place: JournalPosition, payload: Option<&Bytes>) {
+    fn record(&mut self, record: &Record, position: JournalPosition, payload: Option<&Bytes>) {
         let at = LogPosition { term: record.term, index: record.index };
         match record.kind {
             Kind::Seal => return,
@@ -143,7 +143,7 @@ impl Loaded {
                 return;
             }
             Kind::Create => {
-                // What the manifest says of this very replica is newer than its creation.
+                // If the manifest lists this replica, its record is newer than the Create record.
                 let known = self
                     .manifest
                     .groups
@@ -159,11 +159,11 @@ impl Loaded {
             let group = self.groups.entry(record.group).or_default();
             group.fence("its creation record is in a corrupt part of the journal");
         }
-        // In the range of frames before the manifest there may be groups that it no longer knows.
+        // Frames older than the manifest may have records of groups that were deleted since.
         let Some(group) = self.groups.get_mut(&record.group) else { return };
         match record.kind {
             Kind::Entry => {
-                let entry = LoadedEntry { term: record.term, place, bytes: record.bytes, crc: record.crc };
+                let entry = LoadedEntry { term: record.term, place: position, bytes: record.bytes, crc: record.crc };
                 group.entries.insert(record.index, entry);
             }
             Kind::Vote => {
@@ -218,14 +218,16 @@ impl LoadedGroup {
         }
         self.purge(at);
         self.committed = self.committed.max(Some(at));
-        // By position: a checkpoint that was taken while the snapshot's files came has a higher number and an older state.
+        // Compare positions, not numbers: a checkpoint taken while the snapshot was being received has a higher number
+        // but an older state.
         if self.checkpoint.as_ref().is_none_or(|old| old.index < meta.index) {
             self.checkpoint = Some(meta);
         }
     }
 
-    /// Checks that all fits together, after the last frame.
-    fn settle(&mut self, disk: &dyn Disk, dir: &Path, id: u64) {
+    /// After the replay, checks that the log, the state file and the segments are consistent, and fences the group if
+    /// not.
+    fn settle/*=>validate*/(&mut self, disk: &dyn Disk, dir: &Path, id: u64) {
         if let Some(purged) = self.purged {
             self.entries = self.entries.split_off(&(purged.index + 1));
         }
@@ -237,15 +239,15 @@ impl LoadedGroup {
         if self.purged.map(|at| at.index) > self.checkpoint.as_ref().map(|meta| meta.index) {
             self.fence("the log is purged past the last state that can be read");
         }
-        let folder = meta::group_dir(dir, RaftGroup(id), self.replica);
+        let replica_dir = meta::group_dir(dir, RaftGroup(id), self.replica);
         let Some(checkpoint) = self.checkpoint.clone() else { return };
-        match meta::read_meta(disk, &folder, &checkpoint) {
+        match meta::read_meta(disk, &replica_dir, &checkpoint) {
             Ok(meta) => self.meta = Some(meta),
             Err(error) => self.fence(&error.to_string()),
         }
         let files = self.meta.as_ref().map(|meta| meta.files.clone()).unwrap_or_default();
         for file in files {
-            let path = super::segment::segment_path(&folder, file.partition(), Offset(file.base), file.version);
+            let path = super::segment::segment_path(&replica_dir, file.partition(), Offset(file.base), file.version);
             match disk.open(&path, Open::Read).and_then(|open| open.len()) {
                 Ok(bytes) if bytes >= file.bytes => {}
                 Ok(bytes) => self.fence(&format!(

@@ -1,7 +1,8 @@
-//! Segments written anew, without the events that compaction lets go.
+//! Rewrites segments without the events that log compaction removes.
 //!
-//! What is new lies beside what is old until a checkpoint names it, and the old files go as those do that were trimmed. So a crash leaves
-//! the one or the other, whole. The oldest come first: what says that a key is gone never goes before what the key had.
+//! A new file exists next to the old ones until a checkpoint refers to it. The old files are then deleted like trimmed
+//! ones, so a crash leaves either version intact. Segments are rewritten oldest first, so a key's tombstone is never
+//! removed before its earlier values.
 
 use std::io;
 use std::ops::Range;
@@ -18,43 +19,44 @@ use super::segment::{Extent, Segment};
 use super::segments::ShardFiles;
 use super::{Inner, Segments};
 
-/// Read, written and synced at a time.
+/// The number of bytes read, written and synced per step.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Says which events of a batch stay: their places in it, run by run.
-pub type Stays = Arc<dyn Fn(&Batch) -> Result<Vec<Range<u32>>, BatchError> + Send + Sync>;
+/// Returns the events of a batch to keep, as ranges of indexes within the batch.
+pub type Stays/*=>RetainFilter*/ = Arc<dyn Fn(&Batch) -> Result<Vec<Range<u32>>, BatchError> + Send + Sync>;
 
-/// What is to be rewritten, and how.
+/// The parameters of a rewrite.
 #[derive(Clone)]
 pub struct Rewrite {
-    /// The partition.
     pub partition: PartitionId,
-    /// Segments that begin before this offset; the last of the partition is left alone, for it still grows.
+    /// Only segments that start before this offset are rewritten. The partition's last segment never is, because it
+    /// still grows.
     pub below: Offset,
-    /// Asked for each batch, twice where something goes.
-    pub stays: Stays,
-    /// Segments side by side become one if it has no more bytes than this, nor than any segment.
+    /// Called for each batch, and a second time for some batches of a segment that loses events.
+    pub stays/*=>retain*/: Stays,
+    /// Adjacent segments are merged if their total size exceeds neither this nor `segment_bytes`.
     pub join_bytes: u64,
-    /// Reads no more than this, so that others get their part of the disk.
+    /// The read rate limit, which leaves disk bandwidth for other work.
     pub bytes_per_second: u64,
-    /// What `Segments::snapshots` said before anything was read for `stays`.
+    /// The value of `Segments::snapshots` before any data was read to build `retain`.
     pub snapshots: u64,
 }
 
 impl Segments {
-    /// How many snapshots this replica was switched to: its files are others since.
+    /// A counter that changes whenever a snapshot replaces this replica's files.
     pub fn snapshots(&self) -> u64 {
         self.files().map_or(0, |files| files.snapshots())
     }
 
-    /// Rewrites segments. Readers find the events that go until then. False if a snapshot came in between: what has been done
-    /// is of no use.
+    /// Rewrites segments. Readers see the removed events until their segment is replaced. Returns false if a snapshot
+    /// was installed meanwhile, which makes the work obsolete.
     ///
     /// # Errors
-    /// One of which [`super::is_full`] is true, `InvalidData` if a segment is damaged, or the disk's. All is as it was, or done in part.
+    /// An error for which [`super::is_full`] is true, `InvalidData` if a segment is corrupt, or another disk error.
+    /// Segments that were already replaced stay replaced, and the others are unchanged.
     pub async fn rewrite(&self, rewrite: &Rewrite) -> io::Result<bool> {
         let files = Arc::clone(self.files()?);
-        // So that nothing waits in segments that are closed.
+        // Closed segments must have no buffered batches.
         self.flush().await?;
         let mut from = Offset(0);
         loop {
@@ -72,7 +74,7 @@ impl Segments {
                 if files.snapshots() != rewrite.snapshots {
                     return Ok(false);
                 }
-                // Some of them were trimmed: the others are still to be rewritten.
+                // Retention trimmed some of these segments meanwhile. Rewrite the remaining ones.
                 continue;
             }
             from = Offset(last.0 + 1);
@@ -93,23 +95,23 @@ impl Segments {
     }
 }
 
-/// A segment in the making. Dropped before it is finished, it soon leaves no trace.
+/// A segment that is being written. If it is dropped before `finish` succeeds, its file is scheduled for deletion.
 struct Draft {
     files: Arc<ShardFiles>,
-    stays: Stays,
+    stays/*=>retain*/: Stays,
     old: Vec<Arc<Segment>>,
     new: Arc<Segment>,
-    /// Which of `old` is read, and from which offset on.
-    place: usize,
+    /// The index in `old` of the segment being read. `next` is the next offset to read.
+    place/*=>old_index*/: usize,
     next: Offset,
-    /// As long as all stays, nothing is written.
+    /// Whether a new file is being written. A single segment is only read until an event to remove is found.
     writes: bool,
     finished: bool,
     freed: Counter,
 }
 
 impl Draft {
-    /// `old`: at least one, adjacent.
+    /// `old` must be one or more adjacent segments.
     fn new(inner: &Inner, files: &Arc<ShardFiles>, old: Vec<Arc<Segment>>, rewrite: &Rewrite) -> Draft {
         let base = old[0].base;
         let empty = Extent { end: base, ..Extent::default() };
@@ -126,12 +128,12 @@ impl Draft {
         }
     }
 
-    /// Reads a piece, and writes what stays of it. Returns how much was read; `None` at the end.
+    /// Reads one piece and writes its retained events. Returns the number of bytes read, or `None` at the end.
     fn step(&mut self) -> io::Result<Option<u64>> {
         let Some(segment) = self.old.get(self.place) else { return Ok(None) };
-        let mut room = PIECE_BYTES;
+        let mut budget = PIECE_BYTES;
         let mut batches = Vec::new();
-        segment.read(&self.files, self.next, &mut room, &mut batches)?;
+        segment.read(&self.files, self.next, &mut budget, &mut batches)?;
         if batches.is_empty() {
             self.place += 1;
         }
@@ -141,7 +143,7 @@ impl Draft {
             let batch = Batch::parse(batch).map_err(damaged)?;
             let runs = (self.stays)(&batch).map_err(damaged)?;
             if !self.writes && runs.first() != Some(&(0..batch.count())) {
-                // From the beginning on.
+                // This is the first event to remove. Restart from the beginning, this time writing.
                 (self.writes, self.place, self.next) = (true, 0, self.old[0].base);
                 return Ok(Some(bytes));
             }
@@ -161,14 +163,14 @@ impl Draft {
     }
 
     fn keep(&self, batch: &Batch, runs: &[Range<u32>]) -> io::Result<()> {
-        let wrong = |error: BatchError| invalid(format!("incomplete batch: {error}"));
+        let corrupt = |error: BatchError| invalid(format!("incomplete batch: {error}"));
         let parts = match runs {
             [] => return Ok(()),
             [run] if *run == (0..batch.count()) => vec![batch.bytes().clone()],
-            runs => batch.parts(runs).map_err(wrong)?,
+            runs => batch.parts(runs).map_err(corrupt)?,
         };
         for part in parts {
-            let header = Header::read(&part).map_err(wrong)?;
+            let header = Header::read(&part).map_err(corrupt)?;
             let head = part.slice(..HEADER_BYTES);
             let body = part.slice(HEADER_BYTES..);
             self.new.append(Offset(header.base_offset), head, body, &header);
@@ -176,7 +178,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Puts the new segment in the place of the old ones. False if these are not there any more.
+    /// Replaces the old segments with the new one. Returns false if any was trimmed or a snapshot was installed.
     fn finish(mut self, snapshots: u64) -> bool {
         self.finished = self.files.replace(&self.old, &self.new, snapshots);
         if self.finished {

@@ -1,4 +1,4 @@
-//! Reading the journal's files: which frames are whole, which are rotten, which were never finished.
+//! Scans the journal files and classifies frames as complete, corrupt or torn.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,12 +8,12 @@ use super::frame::{self, ALIGN_BYTES, Found, Frame};
 use super::slots::{Used, slot_of};
 use weft_host::{Disk, Open};
 
-/// A frame or what is left of one, with the file it is in.
-pub(super) enum Event {
-    /// A whole frame.
+/// A complete or corrupt frame found by the scan.
+pub(super) enum Event/*=>ScannedFrame*/ {
+    /// A complete frame, with the ID of its journal file.
     Frame(u32, Frame),
-    /// A frame that changed after it was written; the groups in it, if they are known.
-    Rotten(Option<Vec<u64>>),
+    /// A corrupt frame, with the groups in it if they are known.
+    Rotten/*=>Corrupt*/(Option<Vec<u64>>),
 }
 
 /// A journal file.
@@ -26,11 +26,11 @@ pub(super) struct SlotScan {
 #[derive(Default)]
 pub(super) struct Scan {
     pub(super) slots: BTreeMap<u32, SlotScan>,
-    /// By LSN: what is at or after the floor.
+    /// The frames at or after the floor, by LSN.
     pub(super) events: BTreeMap<u64, Event>,
-    /// The highest LSN seen, also of frames that were never finished.
+    /// The highest LSN of any complete or torn frame.
     pub(super) lsn_max: u64,
-    /// Unfinished frames after the last whole one.
+    /// The number of torn frames after the last complete one.
     pub(super) torn: usize,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> 
             used.last_lsn = used.last_lsn.max(lsn);
         };
         let mut at = 0;
-        // LSNs only grow within one use of a file: what is lower than the last is of an earlier use.
+        // LSNs increase within one use of a file, so a lower LSN is left over from an earlier use.
         let mut last = floor.saturating_sub(1);
         while at < bytes {
             let mut next = at + ALIGN_BYTES as u64;
@@ -64,8 +64,8 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> 
                     scan.events.insert(frame.lsn, Event::Frame(slot, frame));
                 }
                 Found::Rotten { lsn, groups, bytes } if lsn > last => {
-                    // The LSN of a damaged header is what its stamp says; it may be damaged too, so that it is not
-                    // used to tell what is old.
+                    // With a corrupt header the LSN comes from the stamp, which may be corrupt too, so it must not
+                    // advance `last`.
                     if let Some(bytes) = bytes {
                         (last, next) = (lsn, at + bytes);
                     }

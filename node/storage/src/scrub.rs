@@ -1,4 +1,5 @@
-//! The scrub: reads all segments through now and then, slowly, so that rot is found while other replicas are sound.
+//! The scrub periodically verifies all segments at a limited rate, so that corruption is found while other replicas are
+//! intact.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use super::Inner;
 use super::group::StoredReplica;
 use super::segment::Segment;
 
-/// Read and checked at a time.
+/// The number of bytes verified per step.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Scrubs for as long as the node runs, unless it is switched off.
@@ -26,11 +27,11 @@ pub(super) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Checks every segment that is there now.
+/// Verifies every segment that currently exists.
 async fn pass(inner: &Arc<Inner>, per_second: u64) {
     let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
     for group in groups {
-        // Not held: a pass takes hours, and what is dropped meanwhile is to leave the disk.
+        // Weak references, because a pass takes hours and must not keep dropped segments on disk.
         let segments: Vec<_> = group.files.live().iter().map(Arc::downgrade).collect();
         for segment in segments {
             let Some(segment) = segment.upgrade() else { continue };
@@ -40,7 +41,7 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
             if let Err(error) = scrub(inner, &group, &segment, per_second).await {
                 match error.kind() {
                     io::ErrorKind::InvalidData => group.note_damage(inner, &error),
-                    // Its folder may have gone with its replica.
+                    // The replica may have been deleted together with its directory.
                     io::ErrorKind::NotFound => {}
                     _ => tracing::warn!(group = %group.id, %error, "cannot verify a segment"),
                 }
@@ -49,8 +50,8 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
     }
 }
 
-/// False once there is nothing more to find: what is damaged is replaced as a whole.
-fn sound(group: &StoredReplica) -> bool {
+/// Whether the group is worth scrubbing. A corrupt replica is replaced entirely, so one finding is enough.
+fn sound/*=>is_intact*/(group: &StoredReplica) -> bool {
     let log = group.log.lock();
     !log.deleted && log.fenced.is_none() && group.damage().is_none()
 }

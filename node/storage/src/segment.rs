@@ -1,4 +1,4 @@
-//! One segment: a file of batches of one partition, and what waits to be written to it.
+//! One segment: a file of batches of one partition, and its write buffer.
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
@@ -19,14 +19,14 @@ use super::segments::ShardFiles;
 use super::space::unsynced;
 use weft_host::DiskFile;
 
-/// Below this a body's CRC is made again rather than combined: to combine takes 8 us, to make it again 5 us per 128 KiB.
+/// For smaller bodies the CRC is recomputed rather than combined: combining takes 8 us, recomputing 5 us per 128 KiB.
 const COMBINE_BYTES_MIN: usize = 256 << 10;
 /// Files whose headers are scanned are read in pieces of this size.
 const SCAN_BYTES: usize = 256 << 10;
-/// Fewer bytes than this are not worth a system call to get them out of the page cache.
+/// Evicting fewer bytes from the page cache is not worth a system call.
 const EVICT_BYTES_MIN: u64 = 256 << 10;
 
-/// One file.
+/// One segment file.
 pub(super) struct Segment {
     pub(super) partition: PartitionId,
     pub(super) base: Offset,
@@ -44,7 +44,7 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    /// Whether there is anything from `from` on.
+    /// Whether the extent has any event at or after `from`.
     fn has(&self, from: Offset) -> bool {
         self.bytes > 0 && from < self.end
     }
@@ -52,17 +52,17 @@ impl Extent {
 
 #[derive(Default)]
 struct SegmentState {
-    /// With what waits for `flush`: what readers see.
+    /// The file plus the write buffer. Readers see this extent.
     all: Extent,
-    /// What the file holds.
+    /// The part that is in the file.
     written: Extent,
-    /// What follows it: header and body of each batch.
+    /// The write buffer: the header and body of each batch after `written`.
     pending: Vec<(Bytes, Bytes)>,
-    /// Unsynced bytes.
+    /// Whether the file has unsynced bytes.
     dirty: bool,
-    /// So many of its first bytes were taken out of the page cache.
+    /// The length of the prefix that was evicted from the page cache.
     evicted: u64,
-    /// It was rewritten: only those who have it already read it.
+    /// Whether compaction replaced this segment. New readers do not use it.
     replaced: bool,
     /// `None` until the first read of a segment that was opened with data.
     index: Option<SegmentIndex>,
@@ -96,18 +96,18 @@ impl Segment {
         self.state.lock().all
     }
 
-    /// What the file holds, and the batches that follow.
+    /// Returns the written extent and the buffered batches after it.
     fn parts(&self) -> (Extent, Vec<(Bytes, Bytes)>) {
         let state = self.state.lock();
         (state.written, state.pending.clone())
     }
 
-    /// Makes durable what is written of it.
+    /// Syncs the written part.
     pub(super) fn sync(&self, files: &Files) -> io::Result<()> {
         files.open(&self.path)?.sync_data().map_err(unsynced(&self.path))
     }
 
-    /// The same, and takes that out of the page cache.
+    /// Syncs the written part and evicts it from the page cache.
     pub(super) fn sync_and_evict(&self, files: &Files) -> io::Result<()> {
         let bytes = self.written().bytes;
         self.sync(files)?;
@@ -118,38 +118,37 @@ impl Segment {
         Ok(())
     }
 
-    /// It is to be synced (again).
+    /// Marks the segment as needing a sync.
     pub(super) fn set_dirty(&self) {
         self.state.lock().dirty = true;
     }
 
-    /// Whether it has bytes that are not synced; they count as synced from now on.
+    /// Returns and clears the dirty flag. The caller must sync the segment or set the flag again.
     pub(super) fn take_dirty(&self) -> bool {
         std::mem::take(&mut self.state.lock().dirty)
     }
 
-    /// Whether something of it is not written yet.
-    pub(super) fn waits(&self) -> bool {
+    /// Whether the segment has buffered batches.
+    pub(super) fn waits/*=>has_pending*/(&self) -> bool {
         let state = self.state.lock();
         state.written.bytes < state.all.bytes
     }
 
-    /// Another has come in its place.
+    /// Marks the segment as replaced by compaction.
     pub(super) fn set_replaced(&self) {
         self.state.lock().replaced = true;
     }
 
-    /// Whether another has come in its place.
     pub(super) fn is_replaced(&self) -> bool {
         self.state.lock().replaced
     }
 
-    /// Its first bytes, for a snapshot.
+    /// Describes the prefix `extent` for a snapshot.
     pub(super) fn info(&self, extent: Extent) -> SegmentInfo {
         SegmentInfo { partition: self.partition, base: self.base, bytes: extent.bytes, crc: extent.crc }
     }
 
-    /// The same, for a checkpoint.
+    /// Describes the prefix `extent` for a checkpoint.
     pub(super) fn record(&self, extent: Extent) -> FileRecord {
         FileRecord {
             topic: self.partition.topic.0,
@@ -164,7 +163,7 @@ impl Segment {
 
     pub(super) fn append(&self, base: Offset, header: Bytes, body: Bytes, stamped: &Header) {
         let mut state = self.state.lock();
-        assert!(state.all.end <= base, "offsets grow in a segment, and leave out only what compaction has let go");
+        assert!(state.all.end <= base, "offsets in a segment must increase");
         let at = state.all.bytes;
         if let Some(index) = &mut state.index {
             index.push(stamped, at);
@@ -179,8 +178,8 @@ impl Segment {
         state.pending.push((header, body));
     }
 
-    /// Writes what waits, with one call. Until then, and after an error, it stays: readers need it, and after a full disk
-    /// the next flush writes it again at the same place.
+    /// Writes the buffered batches with one call. They stay buffered until the write succeeds, because readers need
+    /// them and because the next flush retries at the same position after a full disk.
     pub(super) fn flush(&self, shard: &ShardFiles) -> io::Result<()> {
         let (from, batches, to) = {
             let state = self.state.lock();
@@ -192,7 +191,7 @@ impl Segment {
         let slices: Vec<_> =
             batches.iter().flat_map(|(header, body)| [IoSlice::new(header), IoSlice::new(body)]).collect();
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        assert_eq!(from.bytes + bytes as u64, to.bytes, "what waits is all that the file lacks");
+        assert_eq!(from.bytes + bytes as u64, to.bytes, "the buffer must hold exactly the unwritten bytes");
         shard.writable(self, from.bytes == 0)?.write_parts_at(&slices, from.bytes)?;
         let mut state = self.state.lock();
         assert_eq!(state.written.bytes, from.bytes, "one flush at a time");
@@ -205,7 +204,7 @@ impl Segment {
     fn position_of(&self, file: &dyn DiskFile, from: Offset) -> io::Result<u64> {
         let mut partial = SegmentIndex::default();
         match self.load_index(file, &mut partial) {
-            // The batches before the damage remain readable. A reader that reaches it gets the error.
+            // The batches before the corruption remain readable. A reader that reaches it gets the error.
             Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
             _ => Ok(self.state.lock().index.as_ref().unwrap_or(&partial).position_of(from)),
         }
@@ -252,47 +251,48 @@ impl Segment {
         self.state.lock().index.as_ref().map_or(Some(from), |index| index.seek_time(from, time_ms))
     }
 
-    /// Appends batches from `from` on to `out`, at most `room` bytes unless `out` is empty. Returns false when full.
+    /// Appends batches from offset `from` to `out` and subtracts their size from `budget`. Only the first batch in
+    /// `out` may exceed the budget. Returns false once the budget is exhausted.
     pub(super) fn read(
         &self,
         shard: &ShardFiles,
         from: Offset,
-        room: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<Bytes>,
     ) -> io::Result<bool> {
-        let (written, waiting) = self.parts();
-        if written.has(from) && !self.read_file(shard, written.bytes, from, room, out)? {
+        let (written, pending) = self.parts();
+        if written.has(from) && !self.read_file(shard, written.bytes, from, budget, out)? {
             return Ok(false);
         }
-        take_waiting(&waiting, from, room, out)
+        take_waiting(&pending, from, budget, out)
     }
 
-    /// The same without the disk; `None`: what is wanted is in the file.
-    pub(super) fn read_waiting(
+    /// Like `read`, but only from the write buffer. Returns `None` if the read must start in the file.
+    pub(super) fn read_waiting/*=>read_pending*/(
         &self,
         from: Offset,
-        room: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<Bytes>,
     ) -> io::Result<Option<bool>> {
-        let (written, waiting) = self.parts();
+        let (written, pending) = self.parts();
         if written.has(from) {
             return Ok(None);
         }
-        take_waiting(&waiting, from, room, out).map(Some)
+        take_waiting(&pending, from, budget, out).map(Some)
     }
 
-    /// The same of the file's first `end` bytes.
+    /// Like `read`, but only from the first `end` bytes of the file.
     fn read_file(
         &self,
         shard: &ShardFiles,
         end: u64,
         from: Offset,
-        room: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<Bytes>,
     ) -> io::Result<bool> {
         let file = shard.files.open(&self.path)?;
         let mut at = self.position_of(&*file, from)?;
-        let mut want = (*room).saturating_add(INDEX_EVERY_BYTES as usize);
+        let mut want = (*budget).saturating_add(INDEX_EVERY_BYTES as usize);
         while at < end {
             let piece = file.read_exact_at((end - at).min(want.max(HEADER_BYTES) as u64) as usize, at)?;
             let mut used = 0;
@@ -307,12 +307,12 @@ impl Segment {
                     return Err(damaged(&self.path, here, "a batch extends past the end"));
                 }
                 let wanted = header.base_offset + u64::from(header.count) > from.0;
-                if wanted && length > *room && !out.is_empty() {
+                if wanted && length > *budget && !out.is_empty() {
                     return Ok(false);
                 }
                 if used + length > piece.len() {
-                    // Read again from here: at least this batch.
-                    want = length.max((*room).min(SCAN_BYTES));
+                    // The batch is incomplete in this piece. Read again from its start, at least its length.
+                    want = length.max((*budget).min(SCAN_BYTES));
                     break;
                 }
                 let batch = piece.slice(used..used + length);
@@ -321,7 +321,7 @@ impl Segment {
                     continue;
                 }
                 self.check(&header, &batch, here)?;
-                if !take(batch, room, out) {
+                if !take(batch, budget, out) {
                     return Ok(false);
                 }
             }
@@ -336,11 +336,11 @@ impl Segment {
         Ok(true)
     }
 
-    /// Checks the batches from byte `at` on, about `bytes_max` bytes of them, at least one batch. Returns the place
-    /// after the last, `None` at the end.
+    /// Verifies about `bytes_max` bytes of batches from position `at`, at least one batch. Returns the position after
+    /// the last verified batch, or `None` at the end.
     ///
     /// # Errors
-    /// `InvalidData`: a batch is damaged, or the file is shorter than it should be.
+    /// `InvalidData` if a batch is corrupt or the file is too short.
     pub(super) fn verify(&self, shard: &ShardFiles, at: u64, bytes_max: usize) -> io::Result<Option<u64>> {
         let end = self.written().bytes;
         if at >= end {
@@ -387,28 +387,28 @@ impl Segment {
     }
 }
 
-/// Takes the batches from `from` on of those that wait. Returns false when full.
-fn take_waiting(waiting: &[(Bytes, Bytes)], from: Offset, room: &mut usize, out: &mut Vec<Bytes>) -> io::Result<bool> {
-    for (header, body) in waiting {
+/// Adds the buffered batches from offset `from` to `out`. Returns false once the budget is exhausted.
+fn take_waiting/*=>take_pending*/(pending: &[(Bytes, Bytes)], from: Offset, budget: &mut usize, out: &mut Vec<Bytes>) -> io::Result<bool> {
+    for (header, body) in pending {
         let stamped = Header::read(header).map_err(|error| invalid(format!("a buffered batch: {error}")))?;
         if stamped.end_offset() <= from.0 {
             continue;
         }
-        if !take([&header[..], &body[..]].concat().into(), room, out) {
+        if !take([&header[..], &body[..]].concat().into(), budget, out) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Takes a batch if there is room for it, or if it is the first. Returns false when full.
-fn take(batch: Bytes, room: &mut usize, out: &mut Vec<Bytes>) -> bool {
-    if batch.len() > *room && !out.is_empty() {
+/// Adds a batch to `out` if it fits the budget or is the first. Returns false once the budget is exhausted.
+fn take(batch: Bytes, budget: &mut usize, out: &mut Vec<Bytes>) -> bool {
+    if batch.len() > *budget && !out.is_empty() {
         return false;
     }
-    *room = room.saturating_sub(batch.len());
+    *budget = budget.saturating_sub(batch.len());
     out.push(batch);
-    *room > 0
+    *budget > 0
 }
 
 /// Calls `each` with the header and position of every batch in a range of a file, which starts at a batch.

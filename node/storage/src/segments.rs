@@ -19,12 +19,12 @@ use super::space::unsynced;
 use super::{SegmentInfo, Segments};
 use weft_host::DiskFile;
 
-/// What a replica has applied waits in memory up to here before it is written: the journal has it, and one write of many
-/// batches costs less than many writes. Per shard, over all its partitions.
+/// Applied batches are buffered up to this size per shard, because one large write costs less than many small ones. The
+/// journal holds the durable copy.
 const PENDING_BYTES_MAX: u64 = 128 << 10;
 
-/// How much of each segment belongs to one state of the replica: what a checkpoint or a snapshot of that state names. The
-/// files stay while it lives.
+/// The length of each segment at one state of the replica, as recorded by a checkpoint or snapshot of that state. The
+/// files are not deleted while this value exists.
 #[derive(Default)]
 pub struct Extents(Vec<(Arc<Segment>, Extent)>);
 
@@ -50,14 +50,15 @@ pub(super) struct ShardFiles {
 #[derive(Default)]
 struct State {
     partitions: BTreeMap<PartitionId, Vec<Arc<Segment>>>,
-    /// Partitions with batches that wait for `flush`, and about how many bytes.
+    /// Partitions with buffered batches. `pending_bytes` is their approximate size.
     pending: BTreeSet<PartitionId>,
     pending_bytes: u64,
-    /// Files that are dropped, with the number of the first checkpoint that does not name them, once it is there.
+    /// Dropped segments, each with the number of the first checkpoint that does not refer to it, once that is known.
     garbage: Vec<(Arc<Segment>, Option<u64>)>,
-    folders: BTreeSet<PathBuf>,
+    /// Directories with new files, which the next checkpoint must sync.
+    folders/*=>unsynced_dirs*/: BTreeSet<PathBuf>,
     checkpoints: u64,
-    /// That have come in place of all that there was.
+    /// The number of calls of `switch`.
     snapshots: u64,
 }
 
@@ -101,7 +102,7 @@ impl ShardFiles {
         Arc::new(ShardFiles { files, dir, state: Mutex::default(), flush: Mutex::default() })
     }
 
-    /// Opens the segment's file for writing; makes it if it is to be `new`.
+    /// Opens the segment's file for writing, or creates it if `new` is set.
     pub(super) fn writable(&self, segment: &Segment, new: bool) -> io::Result<Arc<dyn DiskFile>> {
         if !new {
             return self.files.open(&segment.path);
@@ -111,14 +112,14 @@ impl ShardFiles {
         Ok(file)
     }
 
-    /// The folders above a new file are to be synced by the next checkpoint.
-    fn note_folder(&self, path: &Path) {
+    /// Records the ancestor directories of a new file, for the next checkpoint to sync.
+    fn note_folder/*=>mark_dirs_unsynced*/(&self, path: &Path) {
         let mut state = self.state.lock();
         let above = path.ancestors().skip(1).take(4).map(Path::to_owned);
         state.folders.extend(above);
     }
 
-    /// `begins`: in a new segment, however small the last one is.
+    /// Appends a batch. If `begins` is set, it starts a new segment even if the last one is not full.
     pub(super) fn append(
         &self,
         partition: PartitionId,
@@ -160,19 +161,19 @@ impl ShardFiles {
             }
         };
         segment.append(base, header, body, &stamped);
-        // Last: a flush that is under way may have looked at the segment before.
+        // Mark the partition after the append, because a concurrent flush may already have passed this segment.
         let mut state = self.state.lock();
         state.pending.insert(partition);
         state.pending_bytes += bytes;
         Ok(())
     }
 
-    /// Whether so much waits that it is to be written.
-    pub(super) fn is_due(&self) -> bool {
+    /// Whether the buffered bytes have reached `PENDING_BYTES_MAX`.
+    pub(super) fn is_due/*=>needs_flush*/(&self) -> bool {
         self.state.lock().pending_bytes >= PENDING_BYTES_MAX
     }
 
-    /// Writes all that waits; what is appended meanwhile waits for the next time.
+    /// Writes all buffered batches. Batches appended meanwhile may be left for the next flush.
     pub(super) fn flush(&self) -> io::Result<()> {
         let _one = self.flush.lock();
         let (partitions, bytes) = {
@@ -192,7 +193,7 @@ impl ShardFiles {
         let waiting = {
             let state = self.state.lock();
             let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
-            // The last, and those that were full before it.
+            // The last segment, and any before it that filled up since the last flush.
             let first = segments.iter().rposition(|segment| !segment.waits()).map_or(0, |written| written + 1);
             segments[first..].to_vec()
         };
@@ -202,7 +203,7 @@ impl ShardFiles {
         waiting.iter().try_for_each(|segment| segment.flush(self))
     }
 
-    /// Writes what waits of these, also of partitions that have been dropped since.
+    /// Writes all buffered data that `extents` covers, including that of partitions dropped since.
     pub(super) fn write(&self, extents: &Extents) -> io::Result<()> {
         self.flush()?;
         let _one = self.flush.lock();
@@ -210,12 +211,12 @@ impl ShardFiles {
         extents.0.iter().filter(lacks).try_for_each(|(segment, _)| segment.flush(self))
     }
 
-    /// The segments to read from `from` on. A read never spans more files than this: the reader comes back for more.
-    fn reading(&self, partition: PartitionId, from: Offset) -> Vec<Arc<Segment>> {
+    /// Returns the segments for a read from offset `from`, at most four. The reader calls again for more.
+    fn reading/*=>segments_to_read*/(&self, partition: PartitionId, from: Offset) -> Vec<Arc<Segment>> {
         let state = self.state.lock();
         let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
         if segments.first().is_none_or(|first| from < first.base) {
-            // Somebody may be on the way through what was let go: it can be read as long as its file is there.
+            // A reader may still be within trimmed segments, which stay readable until their files are deleted.
             let has = |segment: &&Arc<Segment>| {
                 segment.partition == partition
                     && segment.base <= from
@@ -232,26 +233,26 @@ impl ShardFiles {
 
     pub(super) fn read(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<Vec<Bytes>> {
         let mut out = Vec::new();
-        let mut room = bytes_max;
+        let mut budget = bytes_max;
         for segment in self.reading(partition, from) {
-            if !segment.read(self, from, &mut room, &mut out)? {
+            if !segment.read(self, from, &mut budget, &mut out)? {
                 break;
             }
         }
         Ok(out)
     }
 
-    /// What a read finds without the disk; nothing, if it has to begin there.
-    pub(super) fn read_waiting(
+    /// Reads only from the write buffers. Returns nothing if the read must start in a file.
+    pub(super) fn read_waiting/*=>read_pending*/(
         &self,
         partition: PartitionId,
         from: Offset,
         bytes_max: usize,
     ) -> io::Result<Vec<Bytes>> {
         let mut out = Vec::new();
-        let mut room = bytes_max;
+        let mut budget = bytes_max;
         for segment in self.reading(partition, from) {
-            if segment.read_waiting(from, &mut room, &mut out)? != Some(true) {
+            if segment.read_waiting(from, &mut budget, &mut out)? != Some(true) {
                 break;
             }
         }
@@ -279,15 +280,16 @@ impl ShardFiles {
         garbage.extend(segments.drain(..gone).map(|segment| (segment, None)));
     }
 
-    /// The segments of a partition, in order. How old they are is not known here.
-    pub(super) fn held(&self, partition: PartitionId) -> Vec<retention::Segment> {
+    /// Lists a partition's segments in order. Their age is not known at this level.
+    pub(super) fn held/*=>list*/(&self, partition: PartitionId) -> Vec<retention::Segment> {
         let state = self.state.lock();
         let all = state.partitions.get(&partition).into_iter().flatten().map(|segment| segment.all());
         all.map(|all| retention::Segment { end: all.end, bytes: all.bytes, newest: None }).collect()
     }
 
-    /// The closed segments that are to be rewritten next: the first that begins at `from` or later, and before `below`, and those behind
-    /// it as far as all have no more than `bytes_max` together, and fit a segment.
+    /// Returns the next run of closed segments to rewrite. It starts with the first segment whose base is in
+    /// `from..below`, and includes later ones in that range while the total exceeds neither `bytes_max` nor
+    /// `segment_bytes`.
     pub(super) fn closed(
         &self,
         partition: PartitionId,
@@ -297,55 +299,56 @@ impl ShardFiles {
     ) -> Vec<Arc<Segment>> {
         let state = self.state.lock();
         let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
-        // The last one grows.
+        // The last segment is still being appended to.
         let closed = segments.split_last().map(|(_, closed)| closed).unwrap_or_default();
         let first = closed.partition_point(|segment| segment.base < from);
         let mut bytes = 0;
-        let fits = |(place, segment): &(usize, &Arc<Segment>)| {
+        let fits = |(index, segment): &(usize, &Arc<Segment>)| {
             bytes += segment.all().bytes;
-            *place == 0 || bytes <= bytes_max.min(self.files.segment_bytes)
+            *index == 0 || bytes <= bytes_max.min(self.files.segment_bytes)
         };
         let wanted = closed[first..].iter().take_while(|segment| segment.base < below);
         wanted.enumerate().take_while(fits).map(|(_, segment)| Arc::clone(segment)).collect()
     }
 
-    /// Puts a segment in the place of those that it was written from. False if one of them is not there any more, or another
-    /// snapshot is.
+    /// Replaces `old` with the segment that was rewritten from them. Returns false if one of them was dropped or a
+    /// snapshot was installed meanwhile.
     pub(super) fn replace(&self, old: &[Arc<Segment>], new: &Arc<Segment>, snapshots: u64) -> bool {
         let mut state = self.state.lock();
         let State { partitions, garbage, snapshots: now, .. } = &mut *state;
         let Some(segments) = partitions.get_mut(&new.partition) else { return false };
         let first = segments.partition_point(|segment| segment.base < new.base);
-        let places = first..first + old.len();
-        let is_old = |there: &[Arc<Segment>]| there.iter().zip(old).all(|(one, other)| Arc::ptr_eq(one, other));
-        if *now != snapshots || !segments.get(places.clone()).is_some_and(is_old) {
+        let range = first..first + old.len();
+        let is_old = |current: &[Arc<Segment>]| current.iter().zip(old).all(|(one, other)| Arc::ptr_eq(one, other));
+        if *now != snapshots || !segments.get(range.clone()).is_some_and(is_old) {
             return false;
         }
         old.iter().for_each(|segment| segment.set_replaced());
-        // Without events there is no file.
+        // An empty segment has no file.
         let new = (new.all().bytes > 0).then(|| Arc::clone(new));
-        garbage.extend(segments.splice(places, new).map(|segment| (segment, None)));
+        garbage.extend(segments.splice(range, new).map(|segment| (segment, None)));
         true
     }
 
-    /// Whether there are files that take the place of others, and that no checkpoint names yet.
+    /// Whether compaction has replaced segments that the last checkpoint may still refer to.
     pub(super) fn is_rewritten(&self) -> bool {
         self.state.lock().garbage.iter().any(|(segment, since)| since.is_none() && segment.is_replaced())
     }
 
-    /// How many snapshots have come in place of all that there was.
+    /// A counter that changes whenever a snapshot replaces all segments.
     pub(super) fn snapshots(&self) -> u64 {
         self.state.lock().snapshots
     }
 
-    /// The file that `info` names, if it is (still) here.
+    /// Finds the segment that `info` describes, including among dropped segments.
     pub(super) fn find(&self, info: &SegmentInfo) -> Option<Arc<Segment>> {
         let state = self.state.lock();
         let live = state.partitions.get(&info.partition).into_iter().flatten();
         let gone = state.garbage.iter().map(|(segment, _)| segment);
         let is_of = |segment: &&Arc<Segment>| segment.partition == info.partition && segment.base == info.base;
         let all: Vec<&Arc<Segment>> = gone.chain(live).filter(is_of).collect();
-        // That very file, or one that has grown since. What it was rewritten to begins at the same offset, and comes behind it.
+        // Prefer an exact match, then a file that has grown since. A rewritten segment has the same base offset as its
+        // original, so dropped segments are searched first.
         let same = all.iter().find(|segment| {
             let written = segment.written();
             (written.bytes, written.crc) == (info.bytes, info.crc)
@@ -362,67 +365,69 @@ impl ShardFiles {
         self.files.open(&segment.path)?.read_exact_at(count, at)
     }
 
-    /// How much of each file belongs to the present state, with what is not written yet.
+    /// The current length of each segment, including buffered batches.
     pub(super) fn extents(&self) -> Extents {
         let state = self.state.lock();
         let all = state.partitions.values().flatten().map(|segment| (Arc::clone(segment), segment.all()));
         Extents(all.filter(|(_, extent)| extent.bytes > 0).collect())
     }
 
-    /// The segments that hold events now, each pinned for as long as it is held.
+    /// The current segments. Each file is pinned while its `Arc` is held.
     pub(super) fn live(&self) -> Vec<Arc<Segment>> {
         self.state.lock().partitions.values().flatten().cloned().collect()
     }
 
-    /// The segments with bytes that are not synced, which count as synced from now on: the caller syncs them, or ends.
+    /// Returns the dirty segments and clears their flags. The caller must sync them, mark them dirty again, or abort.
     pub(super) fn take_dirty(&self) -> Vec<Arc<Segment>> {
         let state = self.state.lock();
-        // Dropped ones too: the checkpoint that is being taken may still name them.
+        // Include dropped segments, because the checkpoint in progress may still refer to them.
         let gone = state.garbage.iter().map(|(segment, _)| segment);
         let segments = state.partitions.values().flatten().chain(gone);
         segments.filter(|segment| segment.take_dirty()).cloned().collect()
     }
 
-    /// Syncs all that was written and the folders of new files.
+    /// Syncs all written segments and the directories of new files.
     pub(super) fn sync(&self) -> io::Result<()> {
         let dirty = self.take_dirty();
         let synced = dirty.iter().try_for_each(|segment| segment.sync(&self.files));
         if synced.is_err() {
-            // The process ends, unless a file could not be opened: then all of it is done again.
+            // A failure to open a file is retryable, and the retry must sync all these segments.
             dirty.iter().for_each(|segment| segment.set_dirty());
             return synced;
         }
         self.sync_folders()
     }
 
-    /// Syncs the folders of new files.
-    pub(super) fn sync_folders(&self) -> io::Result<()> {
-        let folders = std::mem::take(&mut self.state.lock().folders);
-        let synced = folders
+    /// Syncs the directories of new files.
+    pub(super) fn sync_folders/*=>sync_dirs*/(&self) -> io::Result<()> {
+        let dirs = std::mem::take(&mut self.state.lock().folders);
+        let synced = dirs
             .iter()
             .rev()
-            .filter(|folder| self.files.disk.exists(folder))
-            .try_for_each(|folder| self.files.disk.sync_dir(folder).map_err(unsynced(folder)));
+            .filter(|dir| self.files.disk.exists(dir))
+            .try_for_each(|dir| self.files.disk.sync_dir(dir).map_err(unsynced(dir)));
         if synced.is_err() {
-            self.state.lock().folders.extend(folders);
+            self.state.lock().folders.extend(dirs);
         }
         synced
     }
 
-    /// The state of this replica that the checkpoint under way names goes with these files: from then on it needs no other.
-    pub(super) fn named(&self, extents: &Extents) {
-        let named: BTreeSet<*const Segment> = extents.0.iter().map(|(segment, _)| Arc::as_ptr(segment)).collect();
+    /// Records that the checkpoint in progress refers only to `extents`, which starts the countdown for deleting other
+    /// dropped segments.
+    pub(super) fn named/*=>mark_referenced*/(&self, extents: &Extents) {
+        let referenced: BTreeSet<*const Segment> = extents.0.iter().map(|(segment, _)| Arc::as_ptr(segment)).collect();
         let mut state = self.state.lock();
         let next = state.checkpoints + 1;
         for (segment, since) in &mut state.garbage {
-            if since.is_none() && !named.contains(&Arc::as_ptr(segment)) {
+            if since.is_none() && !referenced.contains(&Arc::as_ptr(segment)) {
                 *since = Some(next);
             }
         }
     }
 
-    /// A checkpoint is durable: files that the last two omit and nobody uses are removed. One that could not take in the state of
-    /// this replica, for want of room, omits none: its last one still needs them.
+    /// Called when a checkpoint is durable. Deletes dropped segments that are not in use and that neither of the last
+    /// two checkpoints refers to. A checkpoint that skipped this replica, for example for lack of space, releases no
+    /// segments, because the replica's previous state still needs them.
     pub(super) fn checkpointed(&self) {
         let gone: Vec<_> = {
             let mut state = self.state.lock();
@@ -448,7 +453,8 @@ impl ShardFiles {
     /// Replaces all files by these; those that are not among them become garbage.
     pub(super) fn switch(&self, segments: Vec<Arc<Segment>>) {
         let mut state = self.state.lock();
-        // The record that switches to them is a checkpoint of its own; the one before it names the old files.
+        // The Install record acts as a checkpoint of its own, and the checkpoint before it still refers to the old
+        // files.
         let next = Some(state.checkpoints + 2);
         let kept: BTreeSet<_> = segments.iter().map(|segment| segment.path.clone()).collect();
         state.pending.clear();

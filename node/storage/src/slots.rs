@@ -1,4 +1,4 @@
-//! The journal's files: a ring of pre-written slots that are used again.
+//! The journal's files: a ring of preallocated, reusable slots.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -14,15 +14,15 @@ use weft_host::{BLOCK_BYTES, Disk, DiskFile, Open};
 
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 1 << 20;
-/// For frames up to this size, what a sync writes about a file's new blocks takes about as long as the frame itself. For larger ones
-/// it is cheaper than to write the whole file twice.
+/// For frames up to this size, syncing the metadata of newly written blocks takes about as long as the frame itself, so
+/// zero-filling a file pays off. For larger frames that is cheaper than writing the whole file twice.
 const SMALL_FRAME_BYTES: u64 = 64 << 10;
-/// The size of about so many frames says whether they are small.
+/// The approximate number of frames in the moving average of frame sizes.
 const FRAMES_IN_MEAN: u64 = 16;
 
 /// The frames that a slot holds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Used {
+pub(super) struct Used/*=>SlotUsage*/ {
     pub(super) first_lsn: u64,
     pub(super) first_prev_crc: u32,
     pub(super) last_lsn: u64,
@@ -32,9 +32,9 @@ pub(super) struct Used {
 pub(super) struct Slot {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) bytes: u64,
-    /// It is not pre-written, and has not been filled since.
+    /// Whether the file was only allocated: it was not zero-filled and has not yet been written to its end.
     pub(super) is_blank: bool,
-    /// `None`: free.
+    /// `None` if the slot is free.
     pub(super) used: Option<Used>,
 }
 
@@ -53,7 +53,7 @@ struct Ring {
     active: Option<u32>,
     /// Where the next frame goes in the active slot.
     at: u64,
-    /// Bytes of a frame, lately.
+    /// The moving average of frame sizes.
     mean_bytes: u64,
 }
 
@@ -81,9 +81,10 @@ impl Slots {
         Slots { disk, dir, slot_bytes, ring: Mutex::new(Ring { slots, id_next, ..Ring::default() }) }
     }
 
-    /// A place for a frame of `bytes` bytes: in the active slot, else in a free one that is large enough, else in a
-    /// new one, as large as the frame if need be. Small frames leave a blank slot as soon as a pre-written one is free.
-    pub(super) fn place(&self, bytes: u64, lsn: u64, prev_crc: u32) -> io::Result<Target> {
+    /// Finds space for a frame of `bytes` bytes: in the active slot, in a free slot that is large enough, or in a new
+    /// slot at least as large as the frame. While frames are small, a blank slot is abandoned as soon as a zero-filled
+    /// one is free.
+    pub(super) fn place/*=>allocate*/(&self, bytes: u64, lsn: u64, prev_crc: u32) -> io::Result<Target> {
         if let Some(target) = self.ring.lock().place(bytes, lsn, prev_crc) {
             return Ok(target);
         }
@@ -94,10 +95,11 @@ impl Slots {
             .ok_or_else(|| io::Error::other("a journal file just made is not free"))
     }
 
-    /// Makes a slot with room for `bytes`. `zeros`: written to its end, so that later syncs change no metadata.
+    /// Creates a slot of at least `bytes` bytes. If `zeros` is set the file is zero-filled, so that later syncs change
+    /// no metadata.
     ///
     /// # Errors
-    /// `StorageFull`: no trace is left.
+    /// A disk error, such as `StorageFull`. The incomplete file is deleted.
     pub(super) fn add(&self, bytes: u64, zeros: bool) -> io::Result<()> {
         let id = {
             let mut ring = self.ring.lock();
@@ -108,7 +110,7 @@ impl Slots {
         let path = self.dir.join(file_name(id));
         let file = self.disk.open_direct(&path, Open::Replace)?;
         if let Err(error) = fill(&*file, bytes, zeros).and_then(|()| self.disk.sync_dir(&self.dir)) {
-            // What a full disk has left of it is given back.
+            // Release the space of the incomplete file.
             drop(self.disk.remove(&path));
             return Err(error);
         }
@@ -116,29 +118,30 @@ impl Slots {
         Ok(())
     }
 
-    /// Whether frames have been small lately: only for such it pays to pre-write a slot.
+    /// Whether recent frames were small, which is when zero-filling a slot pays off.
     pub(super) fn has_small_frames(&self) -> bool {
         self.ring.lock().has_small_frames()
     }
 
-    /// How many slots are there, and how many of them are free.
+    /// Returns the total number of slots and the number of free slots.
     pub(super) fn count(&self) -> (usize, usize) {
         let ring = self.ring.lock();
         (ring.slots.len(), ring.slots.values().filter(|slot| slot.used.is_none()).count())
     }
 
-    /// A frame was written where `place` said.
+    /// Records that a frame was written at the target that `allocate` returned.
     pub(super) fn written(&self, target: &Target, bytes: u64, lsn: u64) {
         let mut ring = self.ring.lock();
         assert_eq!((ring.active, ring.at), (Some(target.slot), target.at), "one frame is written at a time");
         ring.at += bytes;
         let end = ring.at;
-        let slot = ring.slots.get_mut(&target.slot).expect("the active slot is there");
+        let slot = ring.slots.get_mut(&target.slot).expect("the active slot exists");
         assert!(end <= slot.bytes, "a frame ends within its file");
         slot.used.as_mut().expect("the active slot is in use").last_lsn = lsn;
     }
 
-    /// The first frame of the slot that holds `lsn` or what is before it: its LSN and `prev_crc`. `None`: no slot is used.
+    /// Returns the LSN and `prev_crc` of the first frame of the last slot that starts at or before `lsn`, if there is
+    /// one.
     pub(super) fn floor(&self, lsn: u64) -> Option<(u64, u32)> {
         let ring = self.ring.lock();
         let used = ring.slots.values().filter_map(|slot| slot.used);
@@ -157,8 +160,8 @@ impl Slots {
         old.map(|(_, slot)| slot.used = None).count()
     }
 
-    /// Gives back free slots when there are more than `keep`, blank ones and then the largest first, and always leaves one free:
-    /// half of those too many, so that a load that comes in bursts does not make all of them again and again.
+    /// Deletes free slots while there are more than `keep` slots: blank ones first, then the largest. One free slot
+    /// always remains. Each call deletes only half of the excess, so that a bursty load does not keep recreating files.
     pub(super) fn shrink(&self, keep: usize) -> io::Result<()> {
         let mut free: Vec<(bool, u64, u32)> = Vec::new();
         {
@@ -177,7 +180,7 @@ impl Slots {
         free.iter().try_for_each(|(.., id)| self.disk.remove(&self.dir.join(file_name(*id))))
     }
 
-    /// Bytes of used slots, and (first LSN, bytes) of each, oldest first.
+    /// Returns the first LSN and the size of each used slot, oldest first.
     pub(super) fn used(&self) -> Vec<(u64, u64)> {
         let ring = self.ring.lock();
         let mut used: Vec<_> =
@@ -189,24 +192,24 @@ impl Slots {
     /// Reads a payload back and checks it.
     ///
     /// # Errors
-    /// `InvalidData`: it is not what was written.
-    pub(super) fn read(&self, place: &JournalPosition, bytes: u32, crc: u32) -> io::Result<Bytes> {
+    /// `InvalidData` if the payload is corrupt or was overwritten.
+    pub(super) fn read(&self, position: &JournalPosition, bytes: u32, crc: u32) -> io::Result<Bytes> {
         if bytes == 0 {
-            // A blank entry has no bytes: at a frame's end its place may lie in a sector that the frame has not.
+            // An empty payload at the end of a frame may have a position in a sector that the frame does not include.
             return Ok(Bytes::new());
         }
-        let file = self.ring.lock().slots.get(&place.slot).map(|slot| Arc::clone(&slot.file));
+        let file = self.ring.lock().slots.get(&position.slot).map(|slot| Arc::clone(&slot.file));
         let damaged = || {
             invalid(format!(
                 "{} is corrupt: the entry at byte {} of frame {} does not match its CRC",
-                self.dir.join(file_name(place.slot)).display(),
-                place.at,
-                place.lsn
+                self.dir.join(file_name(position.slot)).display(),
+                position.at,
+                position.lsn
             ))
         };
-        let (start, count) = frame::span(place.at, bytes);
-        let sectors = file.ok_or_else(damaged)?.read_exact_at(count, place.frame + start)?;
-        let payload = frame::unstripe(&sectors, place.lsn, place.at, bytes).ok_or_else(damaged)?;
+        let (start, count) = frame::span(position.at, bytes);
+        let sectors = file.ok_or_else(damaged)?.read_exact_at(count, position.frame + start)?;
+        let payload = frame::unstripe(&sectors, position.lsn, position.at, bytes).ok_or_else(damaged)?;
         if crc32c::crc32c(&payload) != crc {
             return Err(damaged());
         }
@@ -214,7 +217,7 @@ impl Slots {
     }
 }
 
-/// Sets the space of a slot aside: frames that are written into it meet no full disk.
+/// Allocates a slot's space, so that writing frames into it cannot fail on a full disk.
 fn fill(file: &dyn DiskFile, bytes: u64, zeros: bool) -> io::Result<()> {
     file.allocate(bytes)?;
     if !zeros {
@@ -225,7 +228,7 @@ fn fill(file: &dyn DiskFile, bytes: u64, zeros: bool) -> io::Result<()> {
     while at < bytes {
         let count = (bytes - at).min(ZEROS_BYTES as u64);
         file.write_at(&block[..count as usize], at)?;
-        // Frames are synced meanwhile: on a slow disk each would wait for all that is not written yet.
+        // Sync each piece, because on a slow disk a concurrent frame sync would wait for all unsynced zeros.
         file.sync_data()?;
         at += count;
     }
@@ -245,13 +248,13 @@ impl Ring {
         self.mean_bytes <= SMALL_FRAME_BYTES
     }
 
-    fn place(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
+    fn place/*=>allocate*/(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
         self.mean_bytes = (self.mean_bytes * (FRAMES_IN_MEAN - 1) + bytes) / FRAMES_IN_MEAN;
         let active = self.active.and_then(|id| self.slots.get(&id));
         let is_full = active.is_none_or(|slot| self.at + bytes > slot.bytes);
         let is_slow = self.has_small_frames() && active.is_some_and(|slot| slot.is_blank);
         let free = self.slots.iter().filter(|(_, slot)| slot.used.is_none() && slot.bytes >= bytes);
-        // The smallest that fits: large ones wait for large frames.
+        // Use the smallest slot that fits, to keep large slots for large frames.
         let next = || free.clone().map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
         if is_full || is_slow && next().is_some_and(|(is_blank, ..)| !is_blank) {
             let (.., id) = next()?;
@@ -271,7 +274,7 @@ impl Ring {
 mod tests {
     use super::*;
 
-    /// Bytes that are written and not synced: now, the most, and all.
+    /// Counts bytes: currently unsynced, the peak of that, and written in total.
     #[derive(Default)]
     struct Dirty(Mutex<(usize, usize, usize)>);
 
@@ -303,11 +306,11 @@ mod tests {
     }
 
     #[test]
-    fn small_frames_leave_a_blank_file_for_one_that_is_pre_written() {
+    fn small_frames_move_from_blank_to_zero_filled_slot() {
         let slot = |is_blank| Slot { file: Arc::new(Dirty::default()), bytes: 8 << 20, is_blank, used: None };
         let mut ring = Ring { slots: [(0, slot(true)), (1, slot(true))].into(), ..Ring::default() };
         let place = |ring: &mut Ring, bytes| {
-            let target = ring.place(bytes, 1, 0).expect("there is room");
+            let target = ring.place(bytes, 1, 0).expect("a slot is free");
             ring.at += bytes;
             target.slot
         };
@@ -323,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn no_frame_waits_for_all_of_a_file_that_is_made_beside_it() {
+    fn zero_fill_syncs_each_piece() {
         let file = Dirty::default();
         let bytes = 5 * ZEROS_BYTES + ALIGN_BYTES;
         fill(&file, bytes as u64, true).expect("nothing fails");

@@ -1,8 +1,9 @@
 //! Disk space: the watermark, the reserve, the ballast, and spare journal files.
 //!
-//! Three lines, from the top: below `free_bytes_min` publishes are refused and leaderships go to nodes with room; below
-//! the reserve (half the ballast) segments wait, so that the journal and checkpoints, which are small and give space
-//! back, can go on; at the very end whoever needs space waits for it. See docs/adr/006-full-disks.md.
+//! There are three thresholds. Below the watermark (`free_bytes_min`), publishes are rejected and leadership moves to
+//! nodes with free space. Below the reserve (half the ballast), segment writes wait, so that the journal and
+//! checkpoints, which are small and release space, can continue. With no space left, every write that needs space waits
+//! for it. See docs/adr/006-full-disks.md.
 
 use std::io;
 use std::path::Path;
@@ -17,41 +18,42 @@ use weft_host::descriptors::is_out_of_descriptors;
 use weft_host::instants::interval;
 use weft_host::{Disk, Open};
 
-/// Free space is looked at this often, and at once when a write met a full disk.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Who has met a full disk tries again after this.
+/// The interval between free space checks. A write that hits a full disk triggers one immediately.
+const LOOK_EVERY/*=>CHECK_INTERVAL*/: Duration = Duration::from_secs(1);
+/// The delay before retrying a write that hit a full disk.
 pub const FULL_PAUSE: Duration = Duration::from_millis(250);
-/// Who could not open a file in blocking work tries again after this.
+/// The delay before blocking work retries opening a file after running out of descriptors.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
-/// Spare journal files are tried again after this.
-const SPARE_AGAIN_AFTER: Duration = Duration::from_secs(3);
-/// The watermark is left when this part of it more is free, so that checkpoints that come and go do not toggle it.
-const LEAVE_PART: u64 = 16;
+/// The delay before retrying to create a spare journal file.
+const SPARE_AGAIN_AFTER/*=>SPARE_RETRY_DELAY*/: Duration = Duration::from_secs(3);
+/// The disk stops being full only when free space exceeds the watermark by the watermark divided by this, so that the
+/// temporary files of checkpoints do not toggle the state.
+const LEAVE_PART/*=>HYSTERESIS_DIVISOR*/: u64 = 16;
 /// Lagging replicas may append the free space divided by this per checkpoint. Their entries are also written to segments, and stay
 /// in the journal for up to three checkpoints.
 const CATCH_UP_DIVISOR: u64 = 8;
 
-/// Whether an error says that there is no room on the disk, or no descriptor to open a file with: nothing is broken, and
-/// the same may be tried again later.
+/// Whether an error reports a lack of disk space or of file descriptors. Nothing is corrupt, and the operation can be
+/// retried later.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) || is_out_of_descriptors(error)
 }
 
-/// What there is none of, for a person: `error` is one of which [`is_full`] is true.
-pub fn lack(error: &io::Error) -> &'static str {
+/// Describes, for operators, the resource that has run out. [`is_full`] must be true for `error`.
+pub fn lack/*=>describe_shortage*/(error: &io::Error) -> &'static str {
     if is_out_of_descriptors(error) { "no file descriptors are left (ulimit -n)" } else { "the disk is full" }
 }
 
-/// The error of a failed sync, of a full disk too: nobody knows what of the file or folder is there, so that it is never
-/// one of those that are tried again. But a folder that could not even be opened was not synced, and may be again.
-pub(super) fn unsynced(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+/// Maps a sync error to one that is not retryable, even on a full disk, because the state of the file or directory is
+/// then unknown. A lack of file descriptors stays retryable, because the sync never started.
+pub(super) fn unsynced/*=>sync_error*/(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| match is_out_of_descriptors(&error) {
         true => error,
         false => io::Error::other(format!("sync {}: {error}", path.display())),
     }
 }
 
-/// Does what opens something in blocking work that cannot be begun anew, however long there is no descriptor for it.
+/// Retries `work` until a file descriptor is available. For steps of blocking work that cannot be restarted.
 pub(super) fn with_descriptor<T>(mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match work() {
@@ -61,16 +63,16 @@ pub(super) fn with_descriptor<T>(mut work: impl FnMut() -> io::Result<T>) -> io:
     }
 }
 
-/// What is known of the free space.
+/// An estimate of the free disk space.
 pub(super) struct Space {
     min: u64,
     reserve: u64,
-    /// At the last look.
+    /// The free bytes at the last check.
     free: AtomicU64,
-    /// Bytes of log entries taken since: they will be in segments soon.
+    /// The bytes of log entries appended since the last check. They will soon be written to segments.
     taken: AtomicU64,
     full: watch::Sender<bool>,
-    /// Somebody has met a full disk.
+    /// Notified when a write hits a full disk, to trigger a check.
     pub(super) due: Notify,
 }
 
@@ -90,35 +92,35 @@ impl Space {
         self.free.load(Ordering::Relaxed).saturating_sub(self.taken.load(Ordering::Relaxed))
     }
 
-    /// Counts bytes that will need room.
+    /// Subtracts bytes that are about to be written from the estimate.
     pub(super) fn take(&self, bytes: u64) {
         self.taken.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Under the watermark.
+    /// Whether free space is below the watermark.
     pub(super) fn full(&self) -> bool {
         *self.full.borrow() || self.left() < self.min
     }
 
-    /// What `full` said at the last look, published on change.
+    /// Watches the value of `full` as of the last check.
     pub(super) fn watch(&self) -> watch::Receiver<bool> {
         self.full.subscribe()
     }
 
-    /// Under the reserve: what is left is for the journal and for checkpoints.
-    pub(super) fn scarce(&self) -> bool {
+    /// Whether free space is below the reserve, which only the journal and checkpoints may use.
+    pub(super) fn scarce/*=>is_below_reserve*/(&self) -> bool {
         self.left() < self.reserve
     }
 
-    /// The error of whoever wants more than there is.
-    pub(super) fn refusal(&self) -> io::Error {
+    /// The error for a segment write that would use the reserve.
+    pub(super) fn refusal/*=>reserve_error*/(&self) -> io::Error {
         let message =
             format!("{} bytes are free, and the last {} are reserved for the journal", self.left(), self.reserve);
         io::Error::new(io::ErrorKind::StorageFull, message)
     }
 
-    /// Whether `bytes` more leave the watermark alone.
-    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+    /// Whether free space stays at or above the watermark after writing `bytes`.
+    pub(super) fn has_room_for/*=>has_space_for*/(&self, bytes: u64) -> bool {
         self.left() >= self.min.saturating_add(bytes)
     }
 
@@ -127,7 +129,7 @@ impl Space {
         self.left() / CATCH_UP_DIVISOR
     }
 
-    fn looked(&self, free: u64, taken_before: u64, metrics: &Metrics) {
+    fn looked/*=>update*/(&self, free: u64, taken_before: u64, metrics: &Metrics) {
         self.free.store(free, Ordering::Relaxed);
         self.taken.fetch_sub(taken_before, Ordering::Relaxed);
         metrics.free_bytes.set(free.min(i64::MAX as u64) as i64);
@@ -147,13 +149,13 @@ impl Space {
     }
 }
 
-/// Looks at free space every second.
+/// Checks free space and maintains the ballast, every second and on demand.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let mut looks = interval(LOOK_EVERY);
+    let mut checks = interval(LOOK_EVERY);
     loop {
         tokio::select! {
             biased;
-            _ = looks.tick() => {}
+            _ = checks.tick() => {}
             () = inner.space.due.notified() => {}
         }
         look(&inner).await;
@@ -161,8 +163,8 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     }
 }
 
-/// Looks at free space once and sets the watermark.
-pub(super) async fn look(inner: &Arc<Inner>) {
+/// Measures free space and updates the full state.
+pub(super) async fn look/*=>check*/(inner: &Arc<Inner>) {
     let disk = Arc::clone(&inner.disk);
     let dir = inner.dir.clone();
     let taken = inner.space.taken.load(Ordering::Relaxed);
@@ -172,8 +174,8 @@ pub(super) async fn look(inner: &Arc<Inner>) {
     }
 }
 
-/// Makes the ballast while there is room, removes it when the disk is about to meet its end, and with it what was
-/// discarded.
+/// Deletes discarded files. Then creates the ballast if there is enough space, or releases it if the disk is almost
+/// full.
 async fn ballast(inner: &Arc<Inner>) {
     let work = {
         let inner = Arc::clone(inner);
@@ -196,7 +198,7 @@ async fn ballast(inner: &Arc<Inner>) {
     }
 }
 
-/// Removes the ballast if it is needed; says whether it did.
+/// Deletes the ballast if its space is needed. Returns whether it did.
 pub(super) fn release_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfig) -> io::Result<bool> {
     let path = dir.join("BALLAST");
     if !disk.exists(&path) {
@@ -220,14 +222,15 @@ fn make_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfig) -> io::Resu
     }
     let made = disk.open(&path, Open::Replace)?.allocate(bytes);
     if made.is_err() {
-        // A part of it would pass for the whole.
+        // A partial file would be mistaken for a complete ballast.
         drop(disk.remove(&path));
     }
     made
 }
 
-/// Keeps journal files ready; no more than are configured when the disk is nearly full. Those beyond that are not pre-written while
-/// frames are large: the disk is busy then, and their zeros would be a third of all that it writes.
+/// Keeps a spare journal file ready, but creates no more than `journal_slots` files while the disk is below the
+/// watermark. Files beyond that number are not zero-filled while frames are large: the disk is then busy, and the zeros
+/// would be a third of all its writes.
 pub(super) async fn spares(inner: Arc<Inner>) {
     loop {
         let (count, free) = inner.journal.slots.count();
@@ -236,7 +239,7 @@ pub(super) async fn spares(inner: Arc<Inner>) {
         if enough && (free > 0 || inner.space.full()) {
             let due = inner.spare_due.notified();
             match free {
-                // Without a word: room may come back.
+                // Poll, because there is no notification when space becomes free.
                 0 => drop(tokio::time::timeout(SPARE_AGAIN_AFTER, due).await),
                 _ => due.await,
             }

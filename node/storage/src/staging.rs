@@ -1,4 +1,4 @@
-//! Receiving a snapshot: files under names of their own, switched to by one journal record.
+//! Receives a snapshot into files with new names, and switches to them with one journal record.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,21 +16,22 @@ use super::space::unsynced;
 use super::{Inner, SegmentInfo, is_full};
 use weft_host::DiskFile;
 
-/// A snapshot ready to be switched to: its files, the switch itself, and what keeps checkpoints away.
-type Prepared<'a> = (Staging, (Vec<Arc<Segment>>, Switch), tokio::sync::MutexGuard<'a, ()>);
+/// A snapshot that is ready to install: its segments, the Install record's payload, and the guard that blocks
+/// checkpoints.
+type Prepared/*=>PreparedSnapshot*/<'a> = (Staging, (Vec<Arc<Segment>>, Switch), tokio::sync::MutexGuard<'a, ()>);
 
 /// Received files are read back in pieces of this size.
 const CHECK_BYTES: usize = 1 << 20;
 
-/// A snapshot that is being received; dropped before `commit`, it soon leaves no trace.
+/// A snapshot that is being received. If it is dropped before `commit`, its files are scheduled for deletion.
 pub struct Staging {
-    /// The files still to be written, whole.
+    /// The files that must be received in full.
     pub missing: Vec<SegmentInfo>,
     inner: Arc<Inner>,
     group: Arc<StoredReplica>,
     kept: Vec<Arc<Segment>>,
     number: u64,
-    /// Files that have been begun.
+    /// The files that have been created.
     begun: BTreeMap<(PartitionId, Offset), PathBuf>,
     checked: bool,
     committed: bool,
@@ -65,7 +66,7 @@ impl Staging {
     /// Writes a part of a missing file.
     ///
     /// # Errors
-    /// `InvalidInput`: the file is not missing or the part reaches beyond its end; else the disk's.
+    /// `InvalidInput` if the file is not in `missing` or the data extends past its end, or a disk error.
     pub async fn write(&mut self, file: &SegmentInfo, at: u64, data: Bytes) -> io::Result<()> {
         if !self.missing.contains(file) || at.saturating_add(data.len() as u64) > file.bytes {
             let message = format!("{} bytes at {at} are not part of a missing file", data.len());
@@ -73,7 +74,7 @@ impl Staging {
         }
         let key = (file.partition, file.base);
         let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
-        // Noted before it is made, so that it is removed whenever this ends.
+        // Record the file before creating it, so that it is deleted even if this future is dropped.
         let is_new = self.begun.insert(key, path.clone()).is_none();
         let files = Arc::clone(&self.group.files.files);
         let write = move || {
@@ -83,10 +84,10 @@ impl Staging {
         self.inner.host.run_blocking(write).await
     }
 
-    /// Checks ahead of `commit` that every missing file has arrived whole.
+    /// Verifies, ahead of `commit`, that every missing file was received intact.
     ///
     /// # Errors
-    /// `InvalidData`: one has not; what has arrived is removed.
+    /// `InvalidData` if a file is incomplete or corrupt. The received files are then discarded.
     pub async fn check(mut self) -> io::Result<Staging> {
         let host = Arc::clone(&self.inner.host);
         let checked = host.run_blocking(move || {
@@ -108,14 +109,14 @@ impl Staging {
         check(&*file, info).map_err(|error| invalid(format!("{}: {error}", path.display())))
     }
 
-    /// Checks every file's CRC, syncs, and switches the replica to these files, `state` and `at` in one
-    /// journal record: after a crash it is the old or the new, never a mixture. The log before `at` is purged.
+    /// Verifies and syncs the files, then switches the replica to them, `state` and `at` with one journal record. After
+    /// a crash the replica has either the old or the new state, never a mixture. The log is purged up to `at`.
     ///
     /// # Errors
-    /// `InvalidData`: a file is not whole or not what was announced; the replica is as it was.
+    /// `InvalidData` if a file is incomplete or does not match its CRC. The replica is then unchanged.
     pub async fn commit(self, at: LogPosition, state: Bytes) -> io::Result<()> {
         let inner = Arc::clone(&self.inner);
-        let (mut this, (segments, switch), _alone) = self.prepared(&inner, at, state).await?;
+        let (mut this, (segments, switch), _exclusive) = self.prepared(&inner, at, state).await?;
         let payload = postcard::to_allocvec(&switch).map_err(io::Error::other)?;
         let (done, durable) = tokio::sync::oneshot::channel();
         // From here on the files stay, and the switch happens even if this future is dropped.
@@ -134,10 +135,10 @@ impl Staging {
         durable.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
     }
 
-    /// `prepare`, however long there is no room for it. No checkpoint is taken from then on until the guard drops.
-    async fn prepared(mut self, inner: &Inner, at: LogPosition, state: Bytes) -> io::Result<Prepared<'_>> {
+    /// Runs `prepare`, retrying for as long as the disk is full. The returned guard blocks checkpoints.
+    async fn prepared/*=>prepare_with_retries*/(mut self, inner: &Inner, at: LogPosition, state: Bytes) -> io::Result<Prepared<'_>> {
         loop {
-            let alone = inner.changes.lock().await;
+            let exclusive = inner.changes.lock().await;
             let state = state.clone();
             let (this, prepared) = inner
                 .host
@@ -147,8 +148,8 @@ impl Staging {
                 })
                 .await;
             match prepared {
-                Err(error) if is_full(&error) => drop(alone),
-                prepared => return Ok((this, prepared?, alone)),
+                Err(error) if is_full(&error) => drop(exclusive),
+                prepared => return Ok((this, prepared?, exclusive)),
             }
             inner.wait_for_room().await?;
             self = this;
@@ -166,8 +167,8 @@ impl Staging {
             let mut end = info.base;
             scan(&*file, path, 0..info.bytes, |header, _| end = Offset(header.base_offset + u64::from(header.count)))?;
             file.sync_data().map_err(unsynced(path))?;
-            for folder in path.ancestors().skip(1).take(4) {
-                files.files.disk.sync_dir(folder)?;
+            for dir in path.ancestors().skip(1).take(4) {
+                files.files.disk.sync_dir(dir)?;
             }
             let extent = Extent { bytes: info.bytes, crc: info.crc, end };
             segments.push(Segment::new(&files.dir, info.partition, info.base, self.number, extent));
@@ -183,14 +184,14 @@ impl Staging {
             state: state.into(),
         };
         let meta = meta::write_meta(&*files.files.disk, &files.dir, self.number, &meta)?;
-        for folder in files.dir.ancestors().skip(1).take(2) {
-            files.files.disk.sync_dir(folder)?;
+        for dir in files.dir.ancestors().skip(1).take(2) {
+            files.files.disk.sync_dir(dir)?;
         }
         Ok((segments, Switch { meta }))
     }
 }
 
-/// The record is durable: the replica is what the snapshot says.
+/// Switches the replica's segments and checkpoint to the snapshot, once the Install record is durable.
 fn switch_to(group: &StoredReplica, inner: &Inner, segments: Vec<Arc<Segment>>, meta: MetaRef) {
     group.files.switch(segments);
     if let Some(old) = group.log.lock().checkpoint.replace(meta) {

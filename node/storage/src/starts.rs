@@ -1,4 +1,5 @@
-//! STARTS: which start of each peer was met last. Without it a node that was away could take a peer's old copy for new.
+//! The STARTS file records the latest known start of each peer. Without it, a node that was down could mistake an old
+//! copy of a peer's data directory for the current one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,8 +14,8 @@ const MAGIC: &Magic = b"WEFTSTRT";
 const VERSION: u32 = 1;
 const FILE: &str = "STARTS";
 
-/// What the folder remembers; nothing if it is new, or if the file is damaged (which is logged: the registry's copy and
-/// links tell the same, a little later).
+/// Reads the recorded starts. Returns none if the file is missing or corrupt. Corruption is only logged, because the
+/// registry and the links soon provide the same information.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> BTreeMap<NodeId, Start> {
     let path = dir.join(FILE);
     if !disk.exists(&path) {
@@ -27,7 +28,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> BTreeMap<NodeId, Start> {
     })
 }
 
-/// Writes it; durable on return.
+/// Replaces the file. Durable on return.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, starts: &BTreeMap<NodeId, Start>) -> io::Result<()> {
     envelope::replace(disk, &dir.join(FILE), &envelope::seal(MAGIC, VERSION, starts)?)
 }

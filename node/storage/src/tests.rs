@@ -1,4 +1,4 @@
-//! Opening, crashing, opening again; and what the tests share.
+//! Tests of opening, crashing and reopening, and shared test helpers.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
 
@@ -32,7 +32,7 @@ use weft_host::testing::{Crash, MemoryDisk, TestHost};
 const DIR: &str = "/data/node";
 const GROUP: RaftGroup = RaftGroup(3);
 
-/// Small files, so that a test meets every edge.
+/// A configuration with small files, so that tests cross file boundaries.
 fn small() -> StorageConfig {
     StorageConfig {
         journal_slot_bytes: ByteSize::kib(64),
@@ -47,8 +47,8 @@ fn small() -> StorageConfig {
     }
 }
 
-/// One life of a process: opens the folder, runs `life`, and is gone with all its tasks when that ends.
-fn live<T>(
+/// Simulates one process: opens the directory, runs `life`, then drops all tasks without closing the storage.
+fn live/*=>run_process*/<T>(
     disk: &MemoryDisk,
     config: &StorageConfig,
     life: impl AsyncFnOnce(Storage, Vec<RecoveredGroup>, Arc<TestHost>) -> T,
@@ -64,7 +64,7 @@ fn live<T>(
 }
 
 #[test]
-fn an_erased_folder_is_one_of_a_new_node() {
+fn erased_directory_starts_as_new_node() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
@@ -78,7 +78,7 @@ fn an_erased_folder_is_one_of_a_new_node() {
     assert_eq!((generation, recovered), (Generation(1), 0));
 }
 
-/// Tries to open the folder.
+/// Opens the directory and returns the expected error.
 fn open_error(disk: &MemoryDisk) -> io::Error {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(async {
@@ -96,7 +96,7 @@ fn entry(term: u64, index: u64, payload: &[u8]) -> LogEntry {
     LogEntry { at: at(term, index), payload: Bytes::copy_from_slice(payload) }
 }
 
-/// A callback, and what resolves when it was called.
+/// Returns a callback and a future that resolves to the callback's result.
 fn done() -> (Done, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     (Box::new(move |result| drop(sender.send(result))), async move { receiver.await.unwrap() })
@@ -141,16 +141,16 @@ fn joined((header, body): (Bytes, Bytes)) -> Bytes {
     [header, body].concat().into()
 }
 
-/// A replica that says what it is told to.
+/// A stub replica whose state is set by the test.
 #[derive(Default)]
 struct Replica {
     now: Mutex<Option<Frozen>>,
-    told: Mutex<Option<LogPosition>>,
+    told/*=>checkpointed_at*/: Mutex<Option<LogPosition>>,
     follows: Mutex<bool>,
 }
 
 impl Checkpointed for Replica {
-    fn freeze(&self, _anew: bool) -> Option<Frozen> {
+    fn freeze(&self, _force: bool) -> Option<Frozen> {
         self.now.lock().take()
     }
     fn checkpointed(&self, at: LogPosition) {
@@ -170,7 +170,7 @@ impl Replica {
 }
 
 #[test]
-fn a_folder_keeps_its_identity_and_counts_its_openings() {
+fn keeps_identity_and_increments_generation() {
     let disk = MemoryDisk::default();
     let first = live(&disk, &small(), async |storage, _, _| storage.identity());
     assert_eq!((first.cluster, first.generation.0), (None, 1));
@@ -219,7 +219,7 @@ fn a_damaged_identity_is_read_from_its_copy() {
         }
         let identity = live(&disk, &small(), async |storage, _, _| storage.identity());
         assert_eq!((identity.node, identity.secret), (first.node, first.secret));
-        assert_eq!(identity.generation.0, number as u64 + 2, "both are written anew");
+        assert_eq!(identity.generation.0, number as u64 + 2, "both files are rewritten");
     }
     let stranger = MemoryDisk::default();
     live(&stranger, &small(), async |_, _, _| {});
@@ -238,7 +238,7 @@ async fn open_error_in(disk: &MemoryDisk) -> io::Error {
 }
 
 #[test]
-fn what_was_done_is_there_after_a_power_loss() {
+fn acknowledged_writes_survive_power_loss() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, recovered, _| {
         assert!(recovered.is_empty());
@@ -248,7 +248,7 @@ fn what_was_done_is_there_after_a_power_loss() {
         wait(|done| log.truncate_after(Some(at(1, 2)), done)).await;
         log.save_committed(at(1, 1));
         append(&log, vec![entry(2, 3, b"after")]).await.unwrap();
-        // Not waited for: it may be lost, whole.
+        // This append is not awaited, so it may be lost, but only entirely.
         log.append(vec![entry(2, 4, b"unsure")], Box::new(|_| {}));
         let refused = append(&log, vec![entry(2, 9, b"gap")]).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::InvalidInput);
@@ -380,9 +380,9 @@ fn a_checkpoint_frees_the_journal_and_a_stalled_group_does_not_pin_it() {
     });
 }
 
-/// What waits takes several frames, and the process dies between two of them.
+/// The queued entries need several frames, and the process crashes between two of them.
 #[test]
-fn nothing_is_committed_that_the_log_has_not() {
+fn recovered_commit_position_never_exceeds_log() {
     let mut cut = 0;
     for yields in 0..60 {
         let disk = MemoryDisk::default();
@@ -407,7 +407,7 @@ fn nothing_is_committed_that_the_log_has_not() {
 }
 
 #[test]
-fn journal_files_made_for_a_burst_are_given_back() {
+fn journal_shrinks_after_burst() {
     let disk = MemoryDisk::default();
     let files = || disk.files().iter().filter(|path| path.to_string_lossy().ends_with(".wal")).count();
     let config = StorageConfig { checkpoint_bytes: ByteSize::mib(64), ..small() };
@@ -436,7 +436,7 @@ fn journal_files_made_for_a_burst_are_given_back() {
 }
 
 #[test]
-fn groups_come_and_go() {
+fn group_creation_and_deletion_survive_crashes() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
@@ -464,7 +464,7 @@ fn groups_come_and_go() {
 }
 
 #[test]
-fn events_that_nobody_reads_here_leave_the_page_cache_once_they_are_synced() {
+fn checkpoint_evicts_unread_segments_from_page_cache() {
     let disk = MemoryDisk::default();
     live(&disk, &StorageConfig { segment_bytes: ByteSize::mib(8), ..small() }, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
@@ -502,7 +502,7 @@ fn segments_roll_are_read_and_survive() {
                 replica.set(at(1, 20), b"at 20", &segments);
             }
             if base == 25 {
-                // More is written than belongs to the state.
+                // The files now hold more than the frozen state covers.
                 segments.flush().await.unwrap();
                 storage.checkpoint().await.unwrap();
             }
@@ -524,7 +524,7 @@ fn segments_roll_are_read_and_survive() {
         assert_eq!(recovered[0].fenced, None);
         assert_eq!(recovered[0].checkpoint.as_ref().unwrap().0, at(1, 20));
         let segments = storage.segments(GROUP);
-        // The log is applied again from the checkpoint on, and nothing from before it.
+        // Only entries after the checkpoint can be applied again.
         let (header, body) = batch(part, 20, 400);
         assert_eq!(segments.append(part, Offset(20), header, body).unwrap_err().kind(), io::ErrorKind::InvalidData);
         for base in 21..40 {
@@ -542,7 +542,7 @@ fn segments_roll_are_read_and_survive() {
 }
 
 #[test]
-fn little_waits_before_it_is_written_and_is_read_meanwhile() {
+fn write_buffer_is_bounded_and_readable() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { segment_bytes: ByteSize::mib(1), ..small() };
     live(&disk, &config, async |storage, _, _| {
@@ -565,7 +565,7 @@ fn little_waits_before_it_is_written_and_is_read_meanwhile() {
                 let waits = appended - in_files();
                 assert!(waits < 128 << 10, "{waits} bytes wait");
             }
-            // From what is written and what waits, at once and in pieces.
+            // Read across the file and the buffer, both at once and in pieces.
             for part in parts {
                 let expected: Vec<_> = (0..=base).map(|base| joined(batch(part, base, 1000))).collect();
                 assert_eq!(segments.read(part, Offset(0), 1 << 20).await.unwrap(), expected);
@@ -573,7 +573,7 @@ fn little_waits_before_it_is_written_and_is_read_meanwhile() {
                 assert_eq!(segments.read(part, Offset(0), 3000).await.unwrap(), expected[..expected.len().min(2)]);
             }
         }
-        assert!(in_files() > 0 && in_files() < appended, "some of it waits");
+        assert!(in_files() > 0 && in_files() < appended, "some batches are still buffered");
         let bytes: u64 = parts.iter().map(|part| segments.bytes(*part)).sum();
         assert_eq!(bytes, appended as u64);
         segments.flush().await.unwrap();
@@ -581,7 +581,7 @@ fn little_waits_before_it_is_written_and_is_read_meanwhile() {
     });
 }
 
-/// Why the process ends; the test hangs if it does not.
+/// Waits for the process to abort and returns the reason. The test hangs if it never does.
 async fn aborted(host: &TestHost) -> String {
     loop {
         match host.aborted() {
@@ -592,7 +592,7 @@ async fn aborted(host: &TestHost) -> String {
 }
 
 #[test]
-fn a_broken_disk_a_hung_disk_and_a_full_disk() {
+fn aborts_on_broken_or_hung_disk() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, host| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
@@ -610,9 +610,9 @@ fn a_broken_disk_a_hung_disk_and_a_full_disk() {
     });
 }
 
-/// A peer is answered once its start is on the disk.
+/// A peer's handshake is answered only after its start is on disk.
 #[test]
-fn who_is_met_while_a_checkpoint_is_taken_is_noted_at_once() {
+fn saving_starts_does_not_wait_for_checkpoint() {
     live(&MemoryDisk::default(), &small(), async |storage, _, _| {
         let _checkpoint = storage.inner.changes.lock().await;
         let met = BTreeMap::from([(NodeId(7), Start { generation: Generation(3), id: 1 })]);
@@ -622,7 +622,7 @@ fn who_is_met_while_a_checkpoint_is_taken_is_noted_at_once() {
 }
 
 #[test]
-fn a_closed_storage_refuses_and_lets_go_of_the_folder() {
+fn closed_storage_rejects_writes_and_releases_lock() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();

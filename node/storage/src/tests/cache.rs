@@ -1,4 +1,4 @@
-//! Which entries of a log are in memory, and what is known of the others.
+//! The log cache, and the metadata of entries that are not cached.
 
 use super::*;
 
@@ -15,10 +15,10 @@ fn released_entries_come_from_the_disk_and_the_others_from_memory() {
         log.release(1);
         assert!(comes_from_disk(0, b"a").await && comes_from_disk(1, b"b").await && !comes_from_disk(2, b"c").await);
 
-        // Another leader's entry takes the place of one that was released. Until it is durable, memory alone has it.
+        // A new leader's entry replaces a released one. It must stay in memory until it is durable.
         wait(|done| log.truncate_after(Some(at(1, 0)), done)).await;
-        let (tell, durable) = done();
-        log.append(vec![entry(2, 1, b"d")], tell);
+        let (callback, durable) = done();
+        log.append(vec![entry(2, 1, b"d")], callback);
         log.release(1);
         assert!(!comes_from_disk(1, b"d").await);
         durable.await.unwrap();
@@ -28,7 +28,7 @@ fn released_entries_come_from_the_disk_and_the_others_from_memory() {
 }
 
 #[test]
-fn entries_are_counted_backwards_until_their_bytes_are_too_many() {
+fn counts_entries_backwards_within_byte_limit() {
     live(&MemoryDisk::default(), &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         append(&log, vec![entry(1, 0, b"a"), entry(1, 1, b"large"), entry(1, 2, b"cc"), entry(1, 3, b"d")])

@@ -1,4 +1,4 @@
-//! Torn tails are dropped, damage is fenced, nothing rotten is served.
+//! Torn tails are dropped, corrupt groups are fenced, and corrupt data is never served.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ fn journal_files(disk: &MemoryDisk) -> Vec<PathBuf> {
     disk.files().into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
 }
 
-/// Where `needle` is in the journal.
+/// Returns the journal file and position of `needle`.
 fn find(disk: &MemoryDisk, needle: &[u8]) -> (PathBuf, u64) {
     for path in journal_files(disk) {
         let bytes = disk.bytes(&path).unwrap();
@@ -19,7 +19,7 @@ fn find(disk: &MemoryDisk, needle: &[u8]) -> (PathBuf, u64) {
     panic!("it is not in the journal");
 }
 
-/// Two groups, three frames each after another.
+/// Creates two groups and appends three entries to each, alternately and one per frame.
 fn write_two(disk: &MemoryDisk) {
     live(disk, &small(), async |storage, _, _| {
         let one = storage.create_group(RaftGroup(1), 11).await.unwrap();
@@ -38,7 +38,7 @@ fn fenced(disk: &MemoryDisk) -> Vec<(u64, Option<String>)> {
 }
 
 #[test]
-fn a_torn_tail_is_dropped_and_the_journal_goes_on() {
+fn drops_torn_tail_and_continues_journal() {
     let disk = MemoryDisk::default();
     write_two(&disk);
     live(&disk, &small(), async |storage, _, _| {
@@ -46,8 +46,8 @@ fn a_torn_tail_is_dropped_and_the_journal_goes_on() {
         append(&one, vec![entry(1, 3, &[b'l'; 5000])]).await.unwrap();
     });
     // The last frame's third sector never reached the disk.
-    let (path, place) = find(&disk, &[b'l'; 400]);
-    let sector = (place / 512 + 2) * 512;
+    let (path, position) = find(&disk, &[b'l'; 400]);
+    let sector = (position / 512 + 2) * 512;
     disk.corrupt(&path, |bytes| bytes[sector as usize..sector as usize + 512].fill(0));
     for _ in 0..3 {
         assert!(fenced(&disk).iter().all(|(_, reason)| reason.is_none()));
@@ -69,9 +69,9 @@ fn a_flipped_payload_bit_fences_its_group_only() {
     for needle in ["two 1", "two 2"] {
         let disk = MemoryDisk::default();
         write_two(&disk);
-        let (path, place) = find(&disk, needle.as_bytes());
-        disk.flip(&path, place, 0);
-        // Also at the next start, and after a checkpoint has let go of the journal.
+        let (path, position) = find(&disk, needle.as_bytes());
+        disk.flip(&path, position, 0);
+        // The group stays fenced after a restart, and after a checkpoint has released the journal.
         for _ in 0..2 {
             let found = fenced(&disk);
             assert_eq!(found[0], (1, None));
@@ -100,8 +100,8 @@ fn a_flipped_payload_bit_fences_its_group_only() {
 fn a_lost_header_in_the_middle_fences_all_groups() {
     let disk = MemoryDisk::default();
     write_two(&disk);
-    let (path, place) = find(&disk, b"two 1");
-    let frame = place / 4096 * 4096;
+    let (path, position) = find(&disk, b"two 1");
+    let frame = position / 4096 * 4096;
     for damage in [20u64, 0] {
         let copy = disk.bytes(&path).unwrap();
         disk.flip(&path, frame + damage, 3);
@@ -113,15 +113,15 @@ fn a_lost_header_in_the_middle_fences_all_groups() {
     assert!(fenced(&disk).iter().all(|(_, reason)| reason.as_ref().unwrap().contains("missing")));
 }
 
-/// Whom lost frames concerned is not known: whoever is not there later may have been in them.
+/// The contents of lost frames are unknown, so any group that is absent later may have been in them.
 #[test]
-fn a_folder_that_has_lost_frames_says_so_for_ever() {
+fn frame_loss_is_recorded_permanently() {
     let disk = MemoryDisk::default();
     write_two(&disk);
     live(&disk, &small(), async |storage, _, _| assert!(!storage.lost()));
-    let (path, place) = find(&disk, b"two 1");
+    let (path, position) = find(&disk, b"two 1");
     let copy = disk.bytes(&path).unwrap();
-    disk.flip(&path, place / 4096 * 4096 + 20, 3);
+    disk.flip(&path, position / 4096 * 4096 + 20, 3);
     live(&disk, &small(), async |storage, _, _| assert!(storage.lost()));
     disk.corrupt(&path, |bytes| bytes.clone_from(&copy));
     live(&disk, &small(), async |storage, _, _| assert!(storage.lost()));
@@ -135,27 +135,27 @@ fn a_journal_that_ends_before_its_checkpoint_is_damage() {
         append(&storage.log(RaftGroup(1)).unwrap(), vec![entry(1, 3, b"the last")]).await.unwrap();
         storage.checkpoint().await.unwrap();
     });
-    let (path, place) = find(&disk, b"the last");
-    disk.corrupt(&path, |bytes| bytes[place as usize / 4096 * 4096..].fill(0));
+    let (path, position) = find(&disk, b"the last");
+    disk.corrupt(&path, |bytes| bytes[position as usize / 4096 * 4096..].fill(0));
     assert!(fenced(&disk).iter().all(|(_, reason)| reason.as_ref().unwrap().contains("was durable up to")));
 }
 
 #[test]
-fn rot_met_by_a_reader_fences_the_group() {
+fn corrupt_entry_found_by_reader_fences_group() {
     let disk = MemoryDisk::default();
     write_two(&disk);
     live(&disk, &small(), async |storage, _, _| {
         let one = storage.log(RaftGroup(1)).unwrap();
         assert_eq!(one.read(1..2, 9).await.unwrap().len(), 1);
-        let (path, place) = find(&disk, b"one 1");
-        disk.flip(&path, place + 2, 7);
+        let (path, position) = find(&disk, b"one 1");
+        disk.flip(&path, position + 2, 7);
         assert_eq!(one.read(1..2, 9).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(append(&one, vec![entry(1, 3, b"no")]).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
     });
 }
 
 #[test]
-fn rot_in_a_segment_is_never_served_and_a_short_one_fences() {
+fn corrupt_segment_is_not_served_and_truncated_segment_fences() {
     let disk = MemoryDisk::default();
     let part = partition(4);
     live(&disk, &small(), async |storage, _, _| {
@@ -195,7 +195,7 @@ fn rot_in_a_segment_is_never_served_and_a_short_one_fences() {
 }
 
 #[test]
-fn the_scrub_finds_what_nobody_reads() {
+fn scrub_finds_corruption_in_unread_segments() {
     let disk = MemoryDisk::default();
     let part = partition(4);
     live(&disk, &small(), async |storage, _, _| {
@@ -212,8 +212,8 @@ fn the_scrub_finds_what_nobody_reads() {
         storage.checkpoint().await.unwrap();
     });
     let config = StorageConfig { scrub_bytes_per_second: ByteSize::gib(1), ..small() };
-    let folder = meta::group_dir(Path::new(DIR), GROUP, 1);
-    let files = || disk.files().into_iter().filter(|path| path.starts_with(&folder) && path.extension().is_some());
+    let replica_dir = meta::group_dir(Path::new(DIR), GROUP, 1);
+    let files = || disk.files().into_iter().filter(|path| path.starts_with(&replica_dir) && path.extension().is_some());
     let segments: Vec<_> = files().filter(|path| path.extension().unwrap() == "seg").collect();
     assert!(segments.len() > 2, "{segments:?}");
     let bytes: usize = segments.iter().map(|path| disk.bytes(path).unwrap().len()).sum();
@@ -228,7 +228,7 @@ fn the_scrub_finds_what_nobody_reads() {
             (storage.damage(GROUP), storage.metrics().scrubbed_bytes.get())
         })
     };
-    assert_eq!(scrubbed(&config), (None, bytes as u64), "a sound disk is read to its end");
+    assert_eq!(scrubbed(&config), (None, bytes as u64), "intact segments are scrubbed completely");
     assert_eq!(scrubbed(&StorageConfig { scrub_bytes_per_second: ByteSize::b(0), ..small() }), (None, 0));
     let last = segments.last().unwrap();
     for byte in [10, 150, disk.bytes(last).unwrap().len() - 1] {
@@ -240,7 +240,7 @@ fn the_scrub_finds_what_nobody_reads() {
 }
 
 #[test]
-fn a_damaged_manifest_or_state_is_replaced_by_the_one_before_or_fences() {
+fn recovers_from_corrupt_current_or_manifest() {
     for name in ["CURRENT", "MANIFEST-2"] {
         let disk = MemoryDisk::default();
         write_two(&disk);

@@ -1,4 +1,4 @@
-//! What is on disks: it does not change by accident, and damage to it is an error.
+//! On-disk formats match their golden bytes, and corrupt input causes errors rather than panics.
 
 use weft_cluster::ids::{Generation, NodeId, Start};
 use weft_cluster::lineage::Lineage;
@@ -24,7 +24,7 @@ fn journal_frames_do_not_change() {
     assert_eq!((read.lsn, read.prev_crc, read.crc, read.records.len()), (99, 0x0102_0304, crc, 3));
 }
 
-/// Their fields have no names in the file: to move one changes the format.
+/// Fields are stored without names, so reordering them changes the format.
 #[test]
 fn the_files_of_a_checkpoint_do_not_change() {
     let checkpoint = MetaRef { number: 3, term: 7, index: 41, crc: 0xdead_beef };
@@ -51,7 +51,7 @@ fn the_files_of_a_checkpoint_do_not_change() {
 }
 
 #[test]
-fn who_a_folder_belongs_to_is_written_as_ever() {
+fn identity_files_do_not_change() {
     let identity = Identity {
         node: NodeId(0xabc),
         cluster: Some(77),
@@ -99,7 +99,7 @@ fn a_lineage_keeps_its_bytes_and_is_ignored_by_earlier_releases() {
     assert_eq!(earlier, Identity { lineage: Lineage::default(), ..identity });
 }
 
-/// What a journal file and a manifest hold is read back before anything else is known to be good.
+/// Journal files and manifests are decoded at startup, before anything has been verified.
 #[test]
 fn fuzz_journal_frames_and_manifests() {
     let disk = MemoryDisk::default();
@@ -122,12 +122,12 @@ fn fuzz_journal_frames_and_manifests() {
     let manifests: Vec<Vec<u8>> = named("MANIFEST");
     weft_fuzz::run(&manifests, |input| {
         let _ = envelope::unseal::<meta::Manifest>(Path::new("m"), b"WEFTMANI", 1, input);
-        // Behind the CRC, too.
+        // Also fuzz the content decoder, which the CRC otherwise shields.
         let _ = postcard::from_bytes::<meta::Manifest>(input.get(24..).unwrap_or_default());
     });
 }
 
-/// Readers, the scan for their index and the check of old files meet damage wherever it is, and come to an end.
+/// Reads, index scans and the scrub terminate wherever a segment is corrupt.
 #[test]
 fn fuzz_segments() {
     const EVENTS: u64 = 6;
@@ -142,25 +142,25 @@ fn fuzz_segments() {
         shard.files.create(&segment.path)?.write_at(input, 0)?;
         let mut at = 0;
         while let Ok(Some(next)) = segment.verify(&shard, at, 500) {
-            assert!(next > at, "the check goes on");
+            assert!(next > at, "verification must advance");
             at = next;
         }
         for from in 0..EVENTS {
-            let mut room = 1_000;
+            let mut budget = 1_000;
             let mut out = Vec::new();
-            if let Ok(more) = segment.read(&shard, Offset(from), &mut room, &mut out) {
-                assert!(more || !out.is_empty(), "a reader that is told to come back has something");
+            if let Ok(more) = segment.read(&shard, Offset(from), &mut budget, &mut out) {
+                assert!(more || !out.is_empty(), "a read that exhausts its budget must return a batch");
             }
         }
         io::Result::Ok(())
     };
     may_block(|| {
         weft_fuzz::run(&seeds, |input| {
-            read(input).expect("the disk is well");
-            // Behind the header's CRC, too.
+            read(input).expect("the disk does not fail");
+            // Also fuzz with a valid header CRC.
             if let Some(header) = input.get(..HEADER_BYTES) {
                 let crc = crc32c::crc32c(&header[8..]).to_le_bytes();
-                read(&[&input[..4], &crc, &input[8..]].concat()).expect("the disk is well");
+                read(&[&input[..4], &crc, &input[8..]].concat()).expect("the disk does not fail");
             }
         });
     });

@@ -1,4 +1,4 @@
-//! Full disks: what waits, what is refused, what is given back.
+//! Full disks: blocked writes, rejected writes and released space.
 
 use super::*;
 
@@ -17,13 +17,13 @@ async fn until(mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Lets the storage make the journal files that it wants to have.
+/// Waits until the storage has preallocated its journal files.
 async fn settled(storage: &Storage, disk: &MemoryDisk) {
     until(|| storage.inner.journal.slots.count().0 >= 2 && journal_files(disk) >= 2).await;
 }
 
 #[test]
-fn segments_wait_for_room_and_then_go_on() {
+fn segment_writes_resume_after_full_disk() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, host| {
         storage.create_group(GROUP, 1).await.unwrap();
@@ -47,7 +47,7 @@ fn segments_wait_for_room_and_then_go_on() {
             let more = segments.read(partition(0), Offset(stored.len() as u64), 1 << 20).await.unwrap();
             [stored, more].concat()
         };
-        assert_eq!(all().await, expected, "what waits can be read");
+        assert_eq!(all().await, expected, "buffered batches are readable");
         disk.set_capacity(None);
         segments.flush().await.unwrap();
         assert_eq!(all().await, expected);
@@ -56,21 +56,21 @@ fn segments_wait_for_room_and_then_go_on() {
 }
 
 #[test]
-fn the_journal_waits_for_room_and_then_goes_on() {
+fn journal_writes_resume_after_full_disk() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, host| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         let files = journal_files(&disk);
         disk.set_capacity(Some(used(&disk) + 500));
-        // Larger than any file that is there.
+        // Larger than any existing journal file.
         let (done, written) = done();
         log.append(vec![entry(1, 0, &vec![7; 200 << 10])], done);
         let mut written = std::pin::pin!(written);
         until(|| storage.full()).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
         assert!(futures::poll!(written.as_mut()).is_pending());
-        assert_eq!(journal_files(&disk), files, "nothing is left of a file that there was no room for");
+        assert_eq!(journal_files(&disk), files, "a file that did not fit is deleted");
         disk.set_capacity(None);
         written.await.unwrap();
         assert_eq!(host.aborted(), None);
@@ -81,7 +81,7 @@ fn the_journal_waits_for_room_and_then_goes_on() {
 }
 
 #[test]
-fn a_checkpoint_without_room_is_taken_again() {
+fn checkpoint_can_be_retried_after_full_disk() {
     let disk = MemoryDisk::default();
     live(&disk, &small(), async |storage, _, host| {
         storage.create_group(GROUP, 1).await.unwrap();
@@ -94,14 +94,14 @@ fn a_checkpoint_without_room_is_taken_again() {
     });
 }
 
-/// The journal asks for a checkpoint with each of its frames.
+/// A journal that is over its limit triggers a checkpoint with every frame.
 #[test]
-fn a_checkpoint_without_room_is_not_tried_with_each_frame() {
+fn checkpoint_retries_on_full_disk_are_rate_limited() {
     #[derive(Default)]
-    struct Asked(AtomicUsize);
+    struct FreezeCounter(AtomicUsize);
 
-    impl Checkpointed for Asked {
-        fn freeze(&self, _anew: bool) -> Option<Frozen> {
+    impl Checkpointed for FreezeCounter {
+        fn freeze(&self, _force: bool) -> Option<Frozen> {
             self.0.fetch_add(1, Ordering::Relaxed);
             None
         }
@@ -112,16 +112,16 @@ fn a_checkpoint_without_room_is_not_tried_with_each_frame() {
     live(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
-        let asked = Arc::new(Asked::default());
+        let freezes = Arc::new(FreezeCounter::default());
         let began = std::time::Instant::now();
-        storage.register(GROUP, asked.clone());
+        storage.register(GROUP, freezes.clone());
         append(&log, vec![entry(1, 0, b"dirty")]).await.unwrap();
         disk.set_capacity(Some(used(&disk)));
         for _ in 0..100 {
             storage.inner.checkpoint_due.notify_one();
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let tries = asked.0.load(Ordering::Relaxed) as u128;
+        let tries = freezes.0.load(Ordering::Relaxed) as u128;
         assert!((1..=2 + began.elapsed().as_millis() / 500).contains(&tries), "{tries} tries in {:?}", began.elapsed());
     });
 }
@@ -142,16 +142,16 @@ fn catch_up_is_limited_until_the_checkpoint_that_it_triggers() {
 }
 
 #[test]
-fn the_watermark_is_left_a_little_above_it() {
+fn watermark_has_hysteresis() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
     live(&disk, &config, async |storage, _, _| {
         settled(&storage, &disk).await;
-        let mut told = storage.full_watch();
-        let mut leave = async |room: u64, full: bool| {
-            disk.set_capacity(Some(used(&disk) + room));
+        let mut is_full_now = storage.full_watch();
+        let mut leave = async |free: u64, full: bool| {
+            disk.set_capacity(Some(used(&disk) + free));
             storage.inner.space.due.notify_one();
-            told.wait_for(|told| *told == full).await.unwrap();
+            is_full_now.wait_for(|is_full_now| *is_full_now == full).await.unwrap();
             assert_eq!(storage.full(), full);
         };
         leave(60 << 10, true).await;
@@ -163,9 +163,8 @@ fn the_watermark_is_left_a_little_above_it() {
     });
 }
 
-/// Between two looks at the disk.
 #[test]
-fn what_was_taken_since_the_last_look_counts() {
+fn appends_between_space_checks_count_as_used() {
     let disk = MemoryDisk::default();
     disk.set_capacity(Some(1 << 20));
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
@@ -180,19 +179,19 @@ fn what_was_taken_since_the_last_look_counts() {
 }
 
 #[test]
-fn the_ballast_is_kept_while_there_is_room_and_given_back_at_the_end() {
+fn ballast_is_released_on_full_disk_and_recreated() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ballast_bytes: ByteSize::kib(32), ..small() };
-    let there = || disk.files().iter().any(|path| path.ends_with("BALLAST"));
+    let has_ballast = || disk.files().iter().any(|path| path.ends_with("BALLAST"));
     live(&disk, &config, async |storage, _, _| {
-        until(there).await;
+        until(has_ballast).await;
         settled(&storage, &disk).await;
         disk.set_capacity(Some(used(&disk) + (8 << 10)));
         storage.inner.space.due.notify_one();
-        until(|| !there()).await;
+        until(|| !has_ballast()).await;
         assert!(storage.full());
     });
-    // Nothing is left: half the ballast is not for segments.
+    // Free space is below the reserve of half the ballast, which segments must not use.
     disk.set_capacity(Some(used(&disk) + (12 << 10)));
     live(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
@@ -205,12 +204,12 @@ fn the_ballast_is_kept_while_there_is_room_and_given_back_at_the_end() {
         while segments.flush().await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        until(there).await;
+        until(has_ballast).await;
     });
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_is_not_begun() {
+fn rejects_snapshot_that_does_not_fit() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
     live(&disk, &config, async |storage, _, _| {
@@ -226,7 +225,7 @@ fn a_snapshot_that_does_not_fit_is_not_begun() {
 }
 
 #[test]
-fn who_gets_no_descriptor_waits_and_the_disk_is_not_broken() {
+fn descriptor_exhaustion_is_retryable() {
     let disk = MemoryDisk::default();
     let stored = joined(batch(partition(0), 0, 1500));
     live(&disk, &small(), async |storage, _, host| {
@@ -244,8 +243,8 @@ fn who_gets_no_descriptor_waits_and_the_disk_is_not_broken() {
         segments.flush().await.unwrap();
         disk.set_no_descriptors(true);
         replica.set(at(1, 0), b"state", &segments);
-        assert!(is_full(&storage.checkpoint().await.unwrap_err()), "it is tried again");
-        // Larger than any journal file that is there.
+        assert!(is_full(&storage.checkpoint().await.unwrap_err()), "the error is retryable");
+        // Larger than any existing journal file.
         let (done, written) = done();
         log.append(vec![entry(1, 1, &vec![7; 200 << 10])], done);
         let mut written = std::pin::pin!(written);
@@ -257,7 +256,7 @@ fn who_gets_no_descriptor_waits_and_the_disk_is_not_broken() {
         storage.checkpoint().await.unwrap();
         assert_eq!(host.aborted(), None);
     });
-    // What the first checkpoint could not sync, the next one has.
+    // The second checkpoint must have synced the segment that the first could not open.
     disk.crash(Crash::LoseAll);
     live(&disk, &small(), async |storage, _, _| {
         assert_eq!(storage.log(GROUP).unwrap().state().last, Some(at(1, 1)));
@@ -292,7 +291,7 @@ fn segment_files_that_are_open_are_bounded() {
         }
         assert_eq!(disk.open_files("seg"), OPEN_MAX);
 
-        // Nor does a snapshot that comes in keep all its files open.
+        // An incoming snapshot is subject to the same limit.
         let (wanted, _pin) = segments.manifest(segments.extents()).await.unwrap();
         storage.create_group(RaftGroup(4), 1).await.unwrap();
         let mut staging = storage.segments(RaftGroup(4)).stage(wanted.clone()).await.unwrap();

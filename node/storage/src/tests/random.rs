@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use weft_cluster::rng::SeededRng;
 
-/// A group as it should be after each operation.
+/// The expected state of a group's log after an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Model {
     purged: Option<LogPosition>,
@@ -23,16 +23,16 @@ impl Model {
     }
 }
 
-/// A group's life: a model per operation, how many of them are durable, and what was applied.
+/// A group's history: the model after each operation, the number of durable operations, and the applied entries.
 #[derive(Default)]
-struct Life {
+struct Life/*=>GroupHistory*/ {
     history: Vec<Model>,
     acked: Arc<AtomicUsize>,
     term: u64,
-    /// Entries applied, as (index, bytes of its batch); base offset = place in the list.
+    /// The position and batch size of each applied entry. The index in this list is the batch's base offset.
     applied: Vec<(LogPosition, usize)>,
     replica: Arc<Replica>,
-    /// The last position that a checkpoint was said to cover.
+    /// The last position that the storage reported as checkpointed.
     covered: Option<LogPosition>,
 }
 
@@ -53,10 +53,10 @@ fn storage_config(rng: &mut SeededRng) -> StorageConfig {
     }
 }
 
-async fn operate(storage: &Storage, rng: &mut SeededRng, lives: &mut BTreeMap<u64, Life>) {
+async fn operate(storage: &Storage, rng: &mut SeededRng, histories: &mut BTreeMap<u64, Life>) {
     let id = 1 + rng.below(3);
     let Some(log) = storage.log(RaftGroup(id)) else { return };
-    let life = lives.get_mut(&id).unwrap();
+    let life = histories.get_mut(&id).unwrap();
     let mut model = life.now().clone();
     let number = life.history.len();
     let acked = Arc::clone(&life.acked);
@@ -84,7 +84,7 @@ async fn operate(storage: &Storage, rng: &mut SeededRng, lives: &mut BTreeMap<u6
             log.save_vote(vote, ack);
         }
         6 => {
-            // Never what was applied.
+            // Never truncate applied entries.
             let low = applied.map_or(0, |at| at.index + 1).max(model.purged.map_or(0, |at| at.index + 1));
             let end = low + rng.below(model.end().saturating_sub(low) + 1);
             model.entries.retain(|entry| entry.at.index < end);
@@ -98,7 +98,7 @@ async fn operate(storage: &Storage, rng: &mut SeededRng, lives: &mut BTreeMap<u6
             model.drop_to(log.state().purged);
         }
         _ => {
-            // Applies what is durable.
+            // Apply the durable entries.
             let durable = &life.history[life.acked.load(Ordering::Relaxed)];
             let from = applied.map_or(0, |at| at.index + 1);
             let segments = storage.segments(RaftGroup(id));
@@ -119,9 +119,9 @@ async fn operate(storage: &Storage, rng: &mut SeededRng, lives: &mut BTreeMap<u6
     life.history.push(model);
 }
 
-/// Checks what was found against what may be there, and goes on from it.
-async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], lives: &mut BTreeMap<u64, Life>) {
-    for (id, life) in lives {
+/// Checks that the recovered state is one that the model allows, and resets the model to it.
+async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], histories: &mut BTreeMap<u64, Life>) {
+    for (id, life) in histories {
         let found = recovered.iter().find(|group| group.group.0 == *id).expect("the group is there");
         assert_eq!(found.fenced, None, "seed {seed} group {id}");
         let log = storage.log(RaftGroup(*id)).unwrap();
@@ -131,7 +131,7 @@ async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], live
         let acked = life.acked.load(Ordering::Relaxed);
         let fits = |model: &&Model| {
             model.vote == now.vote && {
-                // A manifest may be early with a purge.
+                // A manifest may record a purge before it is acknowledged.
                 let mut model = (*model).clone();
                 model.drop_to(model.purged.max(now.purged));
                 model == now
@@ -139,8 +139,8 @@ async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], live
         };
         let model = life.history[acked..].iter().find(fits);
         assert!(model.is_some(), "seed {seed} group {id}: {acked} of {} acked, found {state:?}", life.history.len());
-        let said = life.replica.told.lock().take();
-        life.covered = life.covered.max(said);
+        let reported = life.replica.told.lock().take();
+        life.covered = life.covered.max(reported);
         let checkpoint = found.checkpoint.as_ref().map(|(at, _)| *at);
         assert!(checkpoint >= life.covered, "seed {seed} group {id}");
         let segments = storage.segments(RaftGroup(*id));
@@ -169,21 +169,21 @@ async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], live
 fn run(seed: u64) {
     let mut rng = SeededRng::new(seed);
     let disk = MemoryDisk::default();
-    let mut lives: BTreeMap<u64, Life> = BTreeMap::new();
+    let mut histories: BTreeMap<u64, Life> = BTreeMap::new();
     live(&disk, &small(), async |storage, _, _| {
         for id in 1..=3 {
             storage.create_group(RaftGroup(id), id).await.unwrap();
         }
     });
     for id in 1..=3 {
-        lives.insert(id, Life { history: vec![Model::default()], term: 1, ..Life::default() });
+        histories.insert(id, Life { history: vec![Model::default()], term: 1, ..Life::default() });
     }
     for _ in 0..6 {
         let config = storage_config(&mut rng);
         live(&disk, &config, async |storage, recovered, host| {
-            verify(seed, &storage, &recovered, &mut lives).await;
+            verify(seed, &storage, &recovered, &mut histories).await;
             for _ in 0..rng.below(120) {
-                operate(&storage, &mut rng, &mut lives).await;
+                operate(&storage, &mut rng, &mut histories).await;
                 for _ in 0..rng.below(4) {
                     tokio::task::yield_now().await;
                 }
@@ -207,7 +207,7 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn what_was_acked_is_there_and_nothing_else() {
+fn recovery_matches_model_after_random_crashes() {
     for seed in 0..40 {
         run(seed);
     }

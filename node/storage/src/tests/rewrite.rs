@@ -1,4 +1,4 @@
-//! Segments that are written anew with fewer events, crashes in between, and who reads them meanwhile.
+//! Segment rewrites for log compaction, with crashes and concurrent reads.
 
 use std::collections::BTreeSet;
 
@@ -9,41 +9,41 @@ use super::*;
 
 const PART: u32 = 0;
 
-/// Segments of two events each, and no scrub, which would hold the file that it reads.
+/// Large segments, so that only `fill` rolls them, and no scrub, which would pin the file that it reads.
 fn config() -> StorageConfig {
     StorageConfig { segment_bytes: ByteSize::mib(1), scrub_bytes_per_second: ByteSize::b(0), ..small() }
 }
 
-/// Rewrites what begins before an offset, so that of its events, which have a batch each, these are left.
-pub(super) async fn leave(segments: &Segments, below: u64, join_bytes: u64, left: &[u64]) {
+/// Rewrites the segments that start before `below`, keeping only the offsets in `left`. Each event has its own batch.
+pub(super) async fn leave/*=>compact_to*/(segments: &Segments, below: u64, join_bytes: u64, left: &[u64]) {
     let left: BTreeSet<u64> = left.iter().copied().collect();
-    let stays = move |batch: &Batch| Ok(Vec::from_iter(left.contains(&batch.header().base_offset).then_some(0..1)));
-    rewrite(segments, below, join_bytes, Arc::new(stays)).await;
+    let retain = move |batch: &Batch| Ok(Vec::from_iter(left.contains(&batch.header().base_offset).then_some(0..1)));
+    rewrite(segments, below, join_bytes, Arc::new(retain)).await;
 }
 
-async fn rewrite(segments: &Segments, below: u64, join_bytes: u64, stays: Stays) {
+async fn rewrite(segments: &Segments, below: u64, join_bytes: u64, retain: Stays) {
     let partition = partition(PART);
     let below = Offset(below);
     let snapshots = segments.snapshots();
-    let rewrite = Rewrite { partition, below, stays, join_bytes, bytes_per_second: u64::MAX, snapshots };
-    assert!(segments.rewrite(&rewrite).await.unwrap(), "no snapshot has come");
+    let rewrite = Rewrite { partition, below, stays: retain, join_bytes, bytes_per_second: u64::MAX, snapshots };
+    assert!(segments.rewrite(&rewrite).await.unwrap(), "no snapshot was installed");
 }
 
 async fn offsets(segments: &Segments) -> Vec<u64> {
     let stored = segments.read(partition(PART), Offset(0), 1 << 20).await.unwrap();
     for batch in &stored {
         let base = Header::read(batch).unwrap().base_offset;
-        assert_eq!(*batch, joined(self::batch(partition(PART), base, 400)), "as it was");
+        assert_eq!(*batch, joined(self::batch(partition(PART), base, 400)), "the batch is unchanged");
     }
     stored.iter().map(|batch| Header::read(batch).unwrap().base_offset).collect()
 }
 
-/// A replica to which nothing is applied: it has a new state only where its files are others.
+/// A replica that applies nothing, so it has a new state only after its files were rewritten.
 struct Idle(Segments);
 
 impl Checkpointed for Idle {
-    fn freeze(&self, anew: bool) -> Option<Frozen> {
-        anew.then(|| Frozen { at: at(1, 8), state: Bytes::from_static(b"again"), extents: self.0.extents() })
+    fn freeze(&self, force: bool) -> Option<Frozen> {
+        force.then(|| Frozen { at: at(1, 8), state: Bytes::from_static(b"again"), extents: self.0.extents() })
     }
     fn checkpointed(&self, _: LogPosition) {}
 }
@@ -63,14 +63,14 @@ fn a_crash_leaves_the_old_files_or_the_new_ones() {
             storage.checkpoint().await.unwrap();
             leave(&segments, 6, 0, &[2, 5]).await;
             assert_eq!((offsets(&segments).await, ends(&segments)), (vec![2, 5, 6, 7], vec![3, 6, 8]));
-            assert_eq!(files(), 6, "the old ones are there as long as a checkpoint names them");
+            assert_eq!(files(), 6, "old files remain while a checkpoint refers to them");
         });
         disk.crash(Crash::Some(seed));
         live(&disk, &config(), async |storage, recovered, _| {
             assert_eq!(recovered[0].fenced, None);
             let segments = storage.segments(GROUP);
             assert_eq!(offsets(&segments).await, (0..8).collect::<Vec<_>>());
-            assert_eq!(files(), 4, "no checkpoint has named the new ones");
+            assert_eq!(files(), 4, "no checkpoint refers to the new files");
             storage.register(GROUP, Arc::new(Idle(segments.clone())));
             leave(&segments, 6, 0, &[2, 5]).await;
             storage.checkpoint().await.unwrap();
@@ -91,18 +91,18 @@ fn a_crash_leaves_the_old_files_or_the_new_ones() {
 }
 
 #[test]
-fn what_is_trimmed_meanwhile_does_not_come_back() {
+fn rewrite_does_not_restore_trimmed_segments() {
     let disk = MemoryDisk::default();
     live(&disk, &config(), async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let segments = storage.segments(GROUP);
         fill(&segments, 0..8);
         let trimming = segments.clone();
-        let stays = move |batch: &Batch| {
+        let retain = move |batch: &Batch| {
             trimming.trim(partition(PART), Offset(2)).unwrap();
             Ok(Vec::from_iter((batch.header().base_offset % 2 == 1).then_some(0..1)))
         };
-        rewrite(&segments, 6, u64::MAX, Arc::new(stays)).await;
+        rewrite(&segments, 6, u64::MAX, Arc::new(retain)).await;
         assert_eq!(ends(&segments), [6, 8]);
         assert_eq!(segments.read(partition(PART), Offset(2), 1 << 20).await.unwrap().len(), 4, "3, 5, 6 and 7");
     });

@@ -36,7 +36,7 @@ async fn check(segments: &Segments, events: u64) {
     }
 }
 
-/// What these files hold, read in two parts.
+/// Returns the contents of these files, each read in two parts.
 async fn content(segments: &Segments, infos: &[SegmentInfo]) -> Vec<(SegmentInfo, Bytes)> {
     let mut content = Vec::new();
     for info in infos {
@@ -48,7 +48,7 @@ async fn content(segments: &Segments, infos: &[SegmentInfo]) -> Vec<(SegmentInfo
     content
 }
 
-/// Writes all that is missing.
+/// Writes all missing files.
 async fn receive(staging: &mut Staging, content: &[(SegmentInfo, Bytes)]) {
     for info in staging.missing.clone() {
         let bytes = content.iter().find(|(of, _)| *of == info).unwrap().1.clone();
@@ -57,13 +57,13 @@ async fn receive(staging: &mut Staging, content: &[(SegmentInfo, Bytes)]) {
 }
 
 #[test]
-fn a_snapshot_has_its_files_while_they_are_rewritten() {
+fn snapshot_pins_files_during_rewrite() {
     let unread = StorageConfig { scrub_bytes_per_second: ByteSize::b(0), ..small() };
     live(&source(10), &unread, async |storage, _, _| {
         let segments = storage.segments(GROUP);
         let (before, pin) = segments.manifest(segments.extents()).await.unwrap();
         let all = content(&segments, &before).await;
-        // The last one grows before it is rewritten, too, and has more events even then.
+        // The snapshot's last segment grows before it is rewritten, so even its rewritten version has more events.
         fill(&segments, 10..14).await;
         super::rewrite::leave(&segments, 12, 0, &[1, 4, 9, 10, 11]).await;
         assert_eq!(content(&segments, &before).await, all);
@@ -80,7 +80,7 @@ fn a_snapshot_has_its_files_while_they_are_rewritten() {
 fn a_snapshot_is_installed_whole_or_not_at_all() {
     let from = source(30);
     let mut files = Vec::new();
-    // The scrub holds the file that it reads.
+    // The scrub would pin the file that it reads.
     let unread = StorageConfig { scrub_bytes_per_second: ByteSize::b(0), ..small() };
     let content: Vec<(SegmentInfo, Bytes)> = live(&from, &unread, async |storage, _, _| {
         let segments = storage.segments(GROUP);
@@ -185,9 +185,9 @@ fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
     assert!(old > 0 && new > 0, "{old} old, {new} new");
 }
 
-/// Its number is higher than the snapshot's, and its state older.
+/// The checkpoint has a higher number than the snapshot, but an older state.
 #[test]
-fn a_checkpoint_while_the_files_of_a_snapshot_come_does_not_hide_it() {
+fn checkpoint_during_snapshot_transfer_does_not_hide_snapshot() {
     let from = source(20);
     let content: Vec<(SegmentInfo, Bytes)> = live(&from, &small(), async |storage, _, _| {
         let segments = storage.segments(GROUP);

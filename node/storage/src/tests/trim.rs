@@ -1,4 +1,4 @@
-//! Partitions that let their oldest segments go.
+//! Retention: dropping a partition's oldest segments.
 
 use super::*;
 
@@ -18,10 +18,10 @@ pub(super) fn fill(segments: &Segments, events: Range<u64>) {
 }
 
 #[test]
-fn what_goes_leaves_the_disk_once_no_state_there_names_it() {
+fn trimmed_files_are_deleted_once_no_checkpoint_refers_to_them() {
     let disk = MemoryDisk::default();
     let part = partition(PART);
-    // The scrub holds the file that it reads.
+    // The scrub would pin the file that it reads.
     let config = StorageConfig { segment_bytes: ByteSize::mib(1), scrub_bytes_per_second: ByteSize::b(0), ..small() };
     let files = || disk.files().iter().filter(|path| path.extension().is_some_and(|end| end == "seg")).count();
     live(&disk, &config, async |storage, _, _| {
@@ -34,11 +34,11 @@ fn what_goes_leaves_the_disk_once_no_state_there_names_it() {
         replica.set(at(1, 6), b"all", &segments);
         storage.checkpoint().await.unwrap();
         segments.trim(part, Offset(3)).unwrap();
-        assert_eq!(ends(&segments), [4, 6], "only whole segments go");
+        assert_eq!(ends(&segments), [4, 6], "only whole segments are trimmed");
         segments.trim(part, Offset(4)).unwrap();
         assert_eq!(segments.read(part, Offset(4), 0).await.unwrap(), [joined(batch(part, 4, 400))]);
         for _ in 0..5 {
-            // Without a new state of the replica, as on a full disk: the last one still needs them.
+            // The replica provides no new state, as on a full disk, so its last checkpoint still needs the files.
             storage.checkpoint().await.unwrap();
         }
         assert_eq!(files(), 3);
@@ -66,6 +66,6 @@ fn what_goes_leaves_the_disk_once_no_state_there_names_it() {
         assert_eq!(recovered[0].fenced, None);
         let segments = storage.segments(GROUP);
         fill(&segments, 6..9);
-        assert_eq!(ends(&segments), [8, 9], "offsets go on");
+        assert_eq!(ends(&segments), [8, 9], "offsets continue");
     });
 }
