@@ -1,4 +1,4 @@
-//! Who is known to have which entries fsynced.
+//! Tracks which replicas are known to have fsynced which entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +9,14 @@ use weft_cluster::quorum::is_quorum;
 
 use super::types::Membership;
 
-/// The last index that each replica has acknowledged to this one as the leader of a term, and that its own journal has synced.
-/// Only within the term: a leader in between may have cut what was not committed.
+/// For each replica, the term and last index that it has acknowledged to this leader. This replica's own entry is what
+/// its journal has synced. An index is valid only within its term, because another leader may have truncated
+/// uncommitted entries since.
 ///
-/// Each is noted before openraft hears of it, so all that a commit rests on is here by the time of the commit. openraft's own figures
-/// follow later, and not at all while its core waits for something.
+/// Each acknowledgement is recorded before openraft receives it, so all acknowledgements behind a commit are here when
+/// the commit happens. openraft's own metrics are updated later, and not at all while its core task is waiting.
 #[derive(Clone, Default)]
-pub(super) struct Acked(Arc<Mutex<BTreeMap<u64, (u64, u64)>>>);
+pub(super) struct Acked/*=>AckedIndexes*/(Arc<Mutex<BTreeMap<u64, (u64, u64)>>>);
 
 impl Acked {
     pub(super) fn of(&self, replica: u64, term: u64) -> Option<u64> {
@@ -23,16 +24,17 @@ impl Acked {
         acked.get(&replica).filter(|(of, _)| *of == term).map(|(_, index)| *index)
     }
 
-    pub(super) fn note(&self, replica: u64, term: u64, index: u64) {
+    pub(super) fn note/*=>record*/(&self, replica: u64, term: u64, index: u64) {
         let mut acked = self.0.lock();
         let known = acked.entry(replica).or_insert((term, index));
-        // Answers may come in any order.
+        // Responses may arrive in any order.
         *known = (*known).max((term, index));
     }
 
-    /// The nodes of the voters that have acknowledged `index` in `term`; none unless they are a majority. Fewer may have lost it since.
+    /// Returns the nodes of the voters that have acknowledged `index` in `term`, or nothing unless they form a
+    /// majority. A minority may have lost the entry since.
     ///
-    /// While the voters change, a majority of the old or of the new ones is enough: the entry may be older than the change.
+    /// In a joint membership, a majority of either voter set is enough, because the entry may be older than the change.
     pub(super) fn witnesses(&self, members: &Membership, term: u64, index: u64) -> Vec<NodeId> {
         let acked = self.0.lock();
         let has = |replica: u64| acked.get(&replica).is_some_and(|(of, last)| *of == term && *last >= index);
@@ -41,7 +43,7 @@ impl Acked {
             return Vec::new();
         }
         let votes = |replica: &u64| sets.iter().any(|set| set.contains(replica));
-        members.nodes().filter(|(replica, _)| votes(replica) && has(**replica)).map(|(_, place)| place.node).collect()
+        members.nodes().filter(|(replica, _)| votes(replica) && has(**replica)).map(|(_, address)| address.node).collect()
     }
 }
 
@@ -50,32 +52,32 @@ mod tests {
     use super::*;
     use crate::types::ReplicaAddress;
 
-    /// The witnesses of entry 10 of term 2. Replicas 1 to 5 are on the nodes of these numbers; `told`: replica, term, index.
-    fn witnesses(voters: &[&[u64]], told: &[(u64, u64, u64)]) -> Vec<u64> {
-        let places: BTreeMap<u64, ReplicaAddress> =
+    /// Returns the witnesses of entry 10 in term 2. Replica N is on node N. Each of `acks` is (replica, term, index).
+    fn witnesses(voters: &[&[u64]], acks: &[(u64, u64, u64)]) -> Vec<u64> {
+        let addresses: BTreeMap<u64, ReplicaAddress> =
             (1..=5).map(|id| (id, ReplicaAddress { node: NodeId(id) })).collect();
         let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
-        let members = Membership::new(voters, places).expect("each voter has a node");
+        let members = Membership::new(voters, addresses).expect("each voter has a node");
         let acked = Acked::default();
-        told.iter().for_each(|(replica, term, index)| acked.note(*replica, *term, *index));
+        acks.iter().for_each(|(replica, term, index)| acked.note(*replica, *term, *index));
         acked.witnesses(&members, 2, 10).into_iter().map(|node| node.0).collect()
     }
 
     #[test]
-    fn witnesses_are_a_majority_of_the_voters_or_nobody() {
+    fn witnesses_are_a_voter_majority_or_empty() {
         let three: &[&[u64]] = &[&[1, 2, 3]];
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 2, 9), (3, 2, 12)]), [1, 3]);
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 2, 9)]), [0; 0]);
-        assert_eq!(witnesses(three, &[(1, 2, 10), (4, 2, 10)]), [0; 0], "a learner is no witness");
+        assert_eq!(witnesses(three, &[(1, 2, 10), (4, 2, 10)]), [0; 0], "a learner is not a witness");
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 2, 10), (4, 2, 10)]), [1, 2]);
     }
 
     #[test]
-    fn only_what_was_acknowledged_in_the_term_counts() {
+    fn ignores_acks_from_other_terms() {
         let three: &[&[u64]] = &[&[1, 2, 3]];
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 1, 20)]), [0; 0]);
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 3, 20)]), [0; 0]);
-        assert_eq!(witnesses(three, &[(1, 2, 10), (2, 2, 11), (2, 1, 20), (2, 2, 9)]), [1, 2], "answers come late");
+        assert_eq!(witnesses(three, &[(1, 2, 10), (2, 2, 11), (2, 1, 20), (2, 2, 9)]), [1, 2], "late responses are ignored");
     }
 
     #[test]

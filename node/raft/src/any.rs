@@ -1,4 +1,4 @@
-//! State machines of every kind as one. What a machine has made comes back to it by way of openraft, which knows one type only.
+//! Type erasure for state machines, because openraft passes their results back through a single type.
 
 use std::any::Any;
 use std::io;
@@ -9,17 +9,17 @@ use weft_host::BoxFuture;
 
 use super::{Manifest, PinnedSnapshot, StateMachine};
 
-/// Something that a state machine has made. An enum would have to name the registry's and the shards' types, which are above this
-/// crate; a type parameter would compile openraft once for each kind of machine.
-pub(super) type Made = Box<dyn Any + Send>;
+/// A value returned by a state machine. An enum would have to name the registry's and the shards' types, which depend
+/// on this crate, and a type parameter would compile openraft once per kind of state machine.
+pub(super) type Made/*=>ErasedValue*/ = Box<dyn Any + Send>;
 
-/// Any [`StateMachine`]. Its methods are those, with what it makes in boxes.
+/// An object-safe [`StateMachine`], with its associated types boxed.
 #[allow(missing_docs)]
 pub trait AnyMachine: Send {
     fn applied(&self) -> Option<LogPosition>;
     fn membership(&self) -> Bytes;
     fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<Made>;
-    fn note(&mut self, at: LogPosition, membership: Option<Bytes>);
+    fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition, membership: Option<Bytes>);
     fn publish(&mut self);
     fn write(&self) -> Option<BoxFuture<'static, io::Result<()>>>;
     fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>>;
@@ -74,7 +74,7 @@ impl<M: StateMachine> AnyMachine for M {
     }
 
     fn install(&mut self, at: LogPosition, staged: Made) -> BoxFuture<'_, io::Result<()>> {
-        let staged = staged.downcast().expect("a group has one machine, and it has staged this");
+        let staged = staged.downcast().expect("the same state machine staged this snapshot");
         StateMachine::install(self, at, *staged)
     }
 }

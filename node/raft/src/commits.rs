@@ -1,8 +1,8 @@
-//! What is committed travels with the next entries.
+//! Merges commit notifications into the next append.
 //!
-//! openraft tells each follower of a commit at once, by an append without entries. Under load the next entries follow within
-//! milliseconds and say the same: then every second append would be for nothing, and the entries behind it would wait for its
-//! answer.
+//! openraft notifies each follower of a commit immediately, with an empty append. Under load, the next entries follow
+//! within milliseconds and carry the same commit index. Every second append would then be redundant, and the entries
+//! behind it would wait for its response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,9 +14,9 @@ use tokio::time::{Sleep, sleep};
 
 use super::types::Append;
 
-/// The appends of `S`, in order. One without entries waits for the next one for up to `linger`, and is left out if that comes: it
-/// says all that this one does.
-pub(super) struct Commits<S> {
+/// Yields the appends of `S` in order. An empty append is held for up to `linger`, and is dropped if another append
+/// arrives meanwhile, because the later one carries the same information.
+pub(super) struct Commits/*=>CommitCoalescer*/<S> {
     appends: Fuse<S>,
     linger: Duration,
     waiting: Option<Append>,
@@ -24,7 +24,7 @@ pub(super) struct Commits<S> {
 }
 
 impl<S: Stream<Item = Append> + Unpin> Commits<S> {
-    /// `linger` 0: nothing waits.
+    /// If `linger` is zero, no append is held.
     pub(super) fn new(appends: S, linger: Duration) -> Commits<S> {
         Commits { appends: appends.fuse(), linger, waiting: None, due: None }
     }
@@ -41,15 +41,15 @@ impl<S: Stream<Item = Append> + Unpin> Stream for Commits<S> {
                     this.waiting = Some(append);
                 }
                 Poll::Ready(Some(append)) => {
-                    let left_out = this.waiting.take();
-                    assert!(left_out.is_none_or(|append| append.entries.is_empty()), "no entry is left out");
+                    let dropped = this.waiting.take();
+                    assert!(dropped.is_none_or(|append| append.entries.is_empty()), "only empty appends are dropped");
                     this.due = None;
                     return Poll::Ready(Some(append));
                 }
-                // A heartbeat, or a probe: nothing comes after it.
+                // The stream of a heartbeat or probe ends after its append, so there is nothing to wait for.
                 Poll::Ready(None) => return Poll::Ready(this.waiting.take()),
                 Poll::Pending if this.waiting.is_none() => {
-                    assert!(this.due.is_none(), "time runs only for an append that waits");
+                    assert!(this.due.is_none(), "the timer runs only while an append is held");
                     return Poll::Pending;
                 }
                 Poll::Pending => {
@@ -82,22 +82,22 @@ mod tests {
         let (appends, input) = unbounded();
         let mut commits = Commits::new(input, LONG);
         appends.unbounded_send(append(1, 1, 1)).expect("it is open");
-        assert_eq!(seen(commits.next().await), Some((1, Some(1))), "entries wait for nothing");
+        assert_eq!(seen(commits.next().await), Some((1, Some(1))), "entries are not delayed");
         appends.unbounded_send(append(2, 0, 2)).expect("it is open");
         assert!(commits.next().now_or_never().is_none());
         appends.unbounded_send(append(2, 3, 2)).expect("it is open");
         assert_eq!(seen(commits.next().await), Some((3, Some(2))));
-        assert!(commits.next().now_or_never().is_none(), "and it does not come by itself after them");
+        assert!(commits.next().now_or_never().is_none(), "the empty append is dropped");
     }
 
     #[tokio::test]
-    async fn a_commit_that_nothing_follows_is_told_in_the_end() {
+    async fn sends_commit_alone_after_linger() {
         let (appends, input) = unbounded();
         let mut commits = Commits::new(input, Duration::from_millis(1));
         for commit in [2, 3] {
             appends.unbounded_send(append(3, 0, commit)).expect("it is open");
         }
-        assert_eq!(seen(commits.next().await), Some((0, Some(3))), "the newest says it all");
+        assert_eq!(seen(commits.next().await), Some((0, Some(3))), "only the newest commit is sent");
         assert!(commits.next().now_or_never().is_none());
     }
 

@@ -1,65 +1,67 @@
-//! How one group keeps and replaces its leader, and how it sends its log.
+//! Election and replication settings of one group.
 
 use std::time::Duration;
 
 use weft_cluster::ids::RaftGroup;
 
-/// A snapshot's files may take this long to travel.
+/// The timeout for transferring a snapshot, including its files.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Times and limits of a group.
+/// The timeouts and limits of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftGroupConfig {
     /// Time between two heartbeats of the leader.
     pub heartbeat: Duration,
-    /// The group elects a new leader by itself after one to two times this silence.
+    /// A follower starts an election after one to two times this duration without contact from the leader.
     pub election: Duration,
-    /// Log entries kept behind a checkpoint for replicas that lag.
+    /// The number of checkpointed log entries that are kept for lagging replicas.
     pub entries_kept: u64,
-    /// Fewer are kept if they have more bytes than this.
+    /// The maximum total size of those entries.
     pub bytes_kept: u64,
     /// Largest append message, in bytes.
     pub append_bytes: usize,
-    /// How long a commit may wait for entries that its followers are told of it with. Only then do they apply it.
+    /// How long a commit notification may wait to be merged into the next append. Followers apply entries only once
+    /// notified.
     pub commit_linger: Duration,
-    /// Appends that are on their way to one follower at a time, at least 1.
+    /// The maximum number of appends in flight to one follower, at least 1.
     pub in_flight_max: usize,
-    /// Whether the group sleeps while nothing happens in it.
+    /// Whether the group becomes quiescent while it is idle.
     pub quiesces: bool,
 }
 
 impl RaftGroupConfig {
-    /// Refuses times that do not fit.
+    /// Validates the timeouts.
     ///
     /// # Errors
-    /// What is wrong, for a person.
+    /// A description of the problem, for operators.
     pub fn check(&self) -> Result<(), String> {
         self.of_openraft(RaftGroup(1)).map(drop).map_err(|error| error.to_string())
     }
 
-    /// The same as openraft wants it.
-    pub(super) fn of_openraft(&self, group: RaftGroup) -> Result<openraft::Config, openraft::ConfigError> {
+    /// Converts this to openraft's configuration.
+    pub(super) fn of_openraft/*=>to_openraft*/(&self, group: RaftGroup) -> Result<openraft::Config, openraft::ConfigError> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
         openraft::Config {
             cluster_name: group.to_string(),
             heartbeat_interval: ms(self.heartbeat),
-            // Appends prove as much as a heartbeat.
+            // An append also counts as a heartbeat.
             heartbeat_min_interval: Some(ms(self.heartbeat)),
             election_timeout_min: ms(self.election),
             election_timeout_max: 2 * ms(self.election),
             install_snapshot_timeout: ms(SNAPSHOT_TIMEOUT),
             max_payload_entries: 256,
-            // Entries are sent as long as the log has them.
+            // Send entries rather than a snapshot for as long as the log has them.
             replication_lag_threshold: 1 << 40,
-            // Checkpoints decide what is purged, not openraft.
+            // Checkpoints, not openraft, determine how far the log is purged.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 1 << 40,
             api_channel_size: Some(4096),
             notification_channel_size: Some(4096),
-            // Rings for statistics that are not compiled in: they are made and filled all the same, 150 KiB per group.
+            // openraft allocates and fills these statistics buffers, 150 KiB per group, even though the feature is
+            // disabled.
             log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
-            // A restarted node does not know what was committed while it was away.
+            // A restarted node does not know which entries were committed while it was down.
             enable_leader_restore: Some(false),
             backoff: "50ms 100ms 200ms ...500ms".into(),
             ..openraft::Config::default()

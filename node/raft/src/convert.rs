@@ -1,4 +1,5 @@
-//! Between openraft's types and ours on the wire and in the journal. What comes in is checked; openraft asserts.
+//! Converts between openraft's types and the wire and journal formats. Input is validated here, because openraft panics
+//! on invalid input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,11 +20,11 @@ use super::types::{
 use weft_link::Parts;
 use weft_storage::{LogEntry, StoredVote};
 
-/// Payloads up to this size are copied into the frame's head; larger ones travel as parts of their own.
+/// Payloads up to this size are copied into the frame's buffer. Larger ones become separate parts, without a copy.
 const INLINE_BYTES: usize = 1024;
 
-fn bad(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("raft message: {what}"))
+fn bad(problem: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("raft message: {problem}"))
 }
 
 pub(super) fn log_id(at: LogPosition) -> LogId {
@@ -49,7 +50,7 @@ pub(super) fn vote_to_wire(vote: &Vote) -> wire::Vote {
 
 pub(super) fn vote_from_wire(vote: Option<wire::Vote>) -> io::Result<Vote> {
     let vote = vote.ok_or_else(|| bad("no vote"))?;
-    let voted_for = vote.voted_for.ok_or_else(|| bad("a vote for nobody"))?;
+    let voted_for = vote.voted_for.ok_or_else(|| bad("a vote without a candidate"))?;
     Ok(Vote { leader_id: LeaderId { term: vote.term, voted_for }, committed: vote.committed })
 }
 
@@ -66,7 +67,7 @@ pub(super) fn membership_to_wire(membership: &Membership) -> wire::Membership {
     let set = |ids: &BTreeSet<u64>| wire::VoterSet { replica_ids: ids.iter().copied().collect() };
     wire::Membership {
         configs: membership.get_joint_config().iter().map(set).collect(),
-        replicas: membership.nodes().map(|(id, place)| (*id, wire::Replica { node: place.node.0 })).collect(),
+        replicas: membership.nodes().map(|(id, address)| (*id, wire::Replica { node: address.node.0 })).collect(),
     }
 }
 
@@ -92,7 +93,7 @@ pub(super) fn stored_from_wire(stored: &wire::StoredMembership) -> io::Result<St
     Ok(StoredMembership::new(stored.log_id.as_ref().map(log_id_from_wire), membership))
 }
 
-/// Decodes what a state machine keeps; empty bytes are the membership of a new replica.
+/// Decodes the membership stored by a state machine. Empty bytes are the membership of a new replica.
 pub(super) fn stored_from_bytes(bytes: &Bytes) -> io::Result<StoredMembership> {
     if bytes.is_empty() {
         return Ok(StoredMembership::default());
@@ -105,7 +106,7 @@ pub(super) fn stored_to_bytes(stored: &StoredMembership) -> Bytes {
     stored_to_wire(stored).encode_to_vec().into()
 }
 
-/// Encodes a payload as the journal and the wire hold it.
+/// Encodes a payload in the format of the journal and the wire.
 pub(super) fn payload_to_bytes(payload: &Payload) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::new(),
@@ -140,7 +141,7 @@ pub(super) fn entry_from_log(entry: &LogEntry) -> io::Result<Entry> {
     Ok(Entry { log_id: log_id(entry.at), payload: payload_from_bytes(&entry.payload)? })
 }
 
-/// Encodes a `RaftRequest` of `envelope`, which has no request, and an append, without copying large payloads.
+/// Encodes a `RaftRequest` from `envelope`, whose `request` is unset, and an append, without copying large payloads.
 pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntriesRequest<TypeConfig>) -> Parts {
     let vote = vote_to_wire(&request.vote);
     let prev = request.prev_log_id.as_ref().map(log_id_to_wire);
@@ -148,7 +149,7 @@ pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntr
     let entries: Vec<(wire::LogId, Bytes)> =
         request.entries.iter().map(|e| (log_id_to_wire(&e.log_id), payload_to_bytes(&e.payload))).collect();
     let entry_len = |(id, payload): &(wire::LogId, Bytes)| {
-        // protobuf leaves out what is empty.
+        // protobuf omits empty fields.
         let framed = key_len(2) + encoded_len_varint(payload.len() as u64) + payload.len();
         message::encoded_len(1, id) + if payload.is_empty() { 0 } else { framed }
     };
@@ -187,7 +188,7 @@ pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntr
     }
     let bytes: usize = parts.iter().map(Bytes::len).sum();
     let framed = key_len(4) + encoded_len_varint(append_len as u64) + append_len;
-    assert_eq!(bytes, envelope.encoded_len() + framed, "a message is as long as it says");
+    assert_eq!(bytes, envelope.encoded_len() + framed, "the message must have its computed length");
     parts
 }
 
@@ -199,7 +200,7 @@ pub(super) fn append_from_wire(request: wire::AppendRequest) -> io::Result<Appen
     for (entry, next) in request.entries.iter().zip(first..) {
         let id = entry.log_id.as_ref().map(log_id_from_wire).ok_or_else(|| bad("an entry without a log id"))?;
         if id.index != next {
-            return Err(bad("entries are not dense"));
+            return Err(bad("entry indexes are not consecutive"));
         }
         if id.leader_id.term < term {
             return Err(bad("an entry of an older term than the one before it"));
@@ -219,7 +220,7 @@ pub(super) fn appended_to_wire(response: &AppendEntriesResponse<TypeConfig>) -> 
     use wire::append_response::Result as Outcome;
     let result = match response {
         AppendEntriesResponse::Success => Some(Outcome::Success(wire::Empty {})),
-        // A partial success without a position says the same as one at nothing: the result stays unset.
+        // A partial success without a position is encoded as an unset result.
         AppendEntriesResponse::PartialSuccess(id) => id.as_ref().map(|id| Outcome::PartialSuccess(log_id_to_wire(id))),
         AppendEntriesResponse::Conflict => Some(Outcome::Conflict(wire::Empty {})),
         AppendEntriesResponse::HigherVote(vote) => Some(Outcome::HigherVote(vote_to_wire(vote))),

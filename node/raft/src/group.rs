@@ -30,14 +30,15 @@ use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError, RaftGroupC
 use weft_host::Tasks;
 use weft_storage::GroupLog;
 
-/// How long the next leader may take to say who has an entry.
+/// How long to wait for a later leader to report which nodes have an entry.
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a purge waits for openraft to note that a checkpoint covers more.
+/// How long a purge waits for openraft to advance its snapshot marker.
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A replica that lags is spared a snapshot, if the log that it needs is no more than so many times what is kept in any case.
-const LAG_IN_TAILS: u64 = 16;
-/// How long a replica that stops waits for the requests that it is serving.
-const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The log is kept for a lagging replica, to spare it a snapshot, if it needs at most this many times the entries and
+/// bytes that are always kept.
+const LAG_IN_TAILS/*=>LAG_FACTOR_MAX*/: u64 = 16;
+/// How long a stopping replica waits for the peer requests in progress.
+const SERVED_TIMEOUT/*=>DRAIN_TIMEOUT*/: Duration = Duration::from_secs(1);
 
 /// One replica of a group on this node. Cheap to clone.
 #[derive(Clone)]
@@ -58,28 +59,29 @@ pub(super) struct Inner {
     pub(super) quiescence: Mutex<Quiescence>,
     /// Index of the newest durable checkpoint.
     checkpointed: watch::Sender<Option<u64>>,
-    /// A snapshot is on its way: another one is refused.
+    /// Set while a snapshot is being received. A second one is rejected.
     pub(super) receiving: AtomicBool,
-    /// Passed by whoever proposes, and held until the outcome is known. Closed while leadership is handed over.
+    /// Each proposal holds the read lock until its outcome is known. A leadership transfer takes the write lock.
     pub(super) gate: RwLock<()>,
-    /// Held by the first who waits at the gate: when it opens, those behind go on in their order.
-    line: tokio::sync::Mutex<()>,
+    /// Held by the first proposal that waits for `gate`, so that waiting proposals continue in arrival order.
+    line/*=>gate_queue*/: tokio::sync::Mutex<()>,
     pub(super) network: Network,
-    /// The newest term whose leader this process has heard of. What the disk remembers of a leader may be over.
-    heard: watch::Sender<u64>,
+    /// The newest term whose leader has contacted this process. A leader known only from the stored vote may be long
+    /// gone.
+    heard/*=>leader_contact_term*/: watch::Sender<u64>,
     pub(super) metrics: Metrics,
     fenced: Fenced,
-    /// The term whose leader is known to be dead: its lease binds this voter no longer. 0: none.
-    waived: AtomicU64,
+    /// The term whose leader is known to be dead, so that its lease does not bind this voter. 0 if there is none.
+    waived/*=>waived_term*/: AtomicU64,
     pub(super) stopped: CancellationToken,
-    /// Requests of peers that are being answered.
+    /// Tracks the peer requests in progress.
     serving: TaskTracker,
-    /// Bumped on every change of a leadership on this node.
+    /// Incremented on every leadership change of any group on this node.
     leaderships: watch::Sender<u64>,
 }
 
 impl RaftReplica {
-    /// Starts the replica whose log and state machine are given. `tasks`: of its lane.
+    /// Starts a replica from its log and state machine. `tasks` spawns on the group's Raft thread.
     pub(super) async fn start(
         groups: &groups::Inner,
         tasks: &Tasks,
@@ -89,7 +91,7 @@ impl RaftReplica {
     ) -> io::Result<RaftReplica> {
         let replica = ReplicaId(log.replica());
         let config = groups.machines.config(id);
-        let of_openraft = Arc::new(config.of_openraft(id).map_err(io::Error::other)?);
+        let openraft_config = Arc::new(config.of_openraft(id).map_err(io::Error::other)?);
         let metrics = groups.metrics.clone();
         let stopped = CancellationToken::new();
         let machine = Machine::new(groups.host.clone(), tasks.clone(), metrics.clone(), machine, stopped.clone());
@@ -106,7 +108,7 @@ impl RaftReplica {
         };
         let entries = Log::new(log.clone(), network.acked.clone(), config.append_bytes);
         let unwritten = entries.unwritten.clone();
-        let built = Raft::build(replica.0, of_openraft, network.clone(), entries, machine.clone()).await;
+        let built = Raft::build(replica.0, openraft_config, network.clone(), entries, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
         machine.started();
         let group = RaftReplica {
@@ -120,7 +122,7 @@ impl RaftReplica {
                 unwritten,
                 leadership: watch::Sender::default(),
                 checkpointed: watch::Sender::default(),
-                // As long as openraft's lease after a heartbeat.
+                // The same duration as openraft's lease after a heartbeat.
                 quiescence: Mutex::new(Quiescence::new(2 * config.election)),
                 config,
                 receiving: AtomicBool::new(false),
@@ -142,42 +144,42 @@ impl RaftReplica {
         Ok(group)
     }
 
-    /// Which.
     pub fn id(&self) -> RaftGroup {
         self.inner.id
     }
 
-    /// This replica.
     pub fn replica(&self) -> ReplicaId {
         self.inner.replica
     }
 
-    /// Who leads, published on change.
+    /// Watches the group's leadership.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.subscribe()
     }
 
-    /// Proposals that may be under way at a time: so many appends are on their way to a follower.
+    /// The maximum number of proposals in flight, which equals the number of appends in flight to a follower.
     pub fn in_flight_max(&self) -> usize {
         self.inner.config.in_flight_max
     }
 
-    /// Whether more than `append_bytes` of this replica's entries wait for its journal. A leader's followers are a majority without it,
-    /// and what is not written stays in memory: whoever proposes much waits for [`RaftReplica::disk_caught_up`] then.
+    /// Whether more than `append_bytes` of this replica's entries are queued in the journal. The followers can commit
+    /// without the leader's disk, and unwritten entries stay in memory, so heavy proposers must then wait for
+    /// [`RaftReplica::disk_caught_up`].
     pub fn is_ahead_of_disk(&self) -> bool {
         self.inner.unwritten.is_over()
     }
 
-    /// Resolves when it is not [ahead of its disk](RaftReplica::is_ahead_of_disk). Cancel-safe.
+    /// Waits until the replica is not [ahead of its disk](RaftReplica::is_ahead_of_disk). Cancel-safe.
     pub async fn disk_caught_up(&self) {
         self.inner.unwritten.within().await;
     }
 
-    /// Proposes a command and waits until it is applied here. While leadership is handed over it waits, to be proposed if
-    /// this replica leads on. Where a group may sleep, [`RaftReplica::wake`] comes first. `A`: what the group's state machine returns.
+    /// Proposes a command and waits until it is applied on this node. During a leadership transfer the command waits,
+    /// and is proposed only if this replica remains the leader. If the group can be quiescent, call
+    /// [`RaftReplica::wake`] first. `A` is the state machine's result type.
     ///
     /// # Errors
-    /// `NotLeader`: it was not proposed. `Unknown`: it was, and may or may not be committed.
+    /// `NotLeader` or `Stopped` if the command was not proposed. `Unknown` if it may or may not be committed.
     pub async fn propose<A: 'static>(&self, command: Command) -> Result<Committed<A>, ProposeError> {
         if self.inner.stopped.is_cancelled() {
             return Err(ProposeError::Stopped("the replica has stopped".into()));
@@ -200,13 +202,14 @@ impl RaftReplica {
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(self.not_leader(forward).await),
             Err(RaftError::APIError(_)) => Err(ProposeError::Unknown),
-            // Whether it was taken before the core stopped cannot be told.
+            // The core task may have accepted the command before it stopped.
             Err(RaftError::Fatal(_)) => Err(ProposeError::Unknown),
         }
     }
 
-    /// Does what must not come between a leader and its successor: a hand-over waits for its end. Not so where the disk is full:
-    /// what was proposed is answered when there is room again, and the successor is to lead until then.
+    /// Runs `work` under the gate, so that a leadership transfer waits for it to finish. If the replica pauses on a
+    /// full disk the gate is released early: `work` cannot finish until there is space, and leadership must be able to
+    /// move.
     pub(super) async fn through_gate<T>(&self, mut work: Pin<&mut impl Future<Output = T>>) -> T {
         let first = self.inner.line.lock().await;
         let open = self.inner.gate.read().await;
@@ -220,7 +223,8 @@ impl RaftReplica {
         work.await
     }
 
-    /// A read point: when it returns, all that was committed before the call is applied here. Never a lease.
+    /// Performs a linearizable read barrier with ReadIndex, never with a lease. On return, all entries committed before
+    /// the call are applied on this node.
     pub async fn read_index(&self) -> Result<LogPosition, ProposeError> {
         if self.inner.stopped.is_cancelled() {
             return Err(ProposeError::Stopped("the replica has stopped".into()));
@@ -235,8 +239,8 @@ impl RaftReplica {
         }
     }
 
-    /// A checkpoint that covers `at` is durable: the log before it may be purged, save a tail for replicas
-    /// that lag. Called from the replica's `Checkpointed::checkpointed`; never blocks.
+    /// Reports that a checkpoint covering `at` is durable, so the log may be purged up to it, except for a tail for
+    /// lagging replicas. Called from `Checkpointed::checkpointed`. Never blocks.
     pub fn checkpointed(&self, at: LogPosition) {
         self.inner.checkpointed.send_if_modified(|index| {
             let newer = Some(at.index) > *index;
@@ -247,13 +251,15 @@ impl RaftReplica {
         });
     }
 
-    /// Resolves when this replica does not lead in `epoch` any more, and has refused all proposals that came too late. What
-    /// has no outcome then is committed by the next leader, or never; this replica may not hear of it for long.
+    /// Waits until this replica has stopped leading in `epoch` and has rejected all proposals that arrived too late. A
+    /// proposal that is still pending then is committed by the next leader or never, and this replica may not learn the
+    /// outcome for a long time.
     pub async fn deposed(&self, epoch: Epoch) {
         let me = self.inner.me;
         // An error means that the group has stopped.
         let _ = self.leadership().wait_for(|now| now.epoch != epoch || now.leader != Some(me)).await;
-        // Those that wait at the gate go first, and openraft's core takes requests in order.
+        // Queue behind the proposals that wait at the gate, then behind those in openraft's core, which handles
+        // requests in order.
         drop(self.inner.gate.read().await);
         let _ = self.inner.raft.with_raft_state(|_| ()).await;
     }
@@ -268,7 +274,7 @@ impl RaftReplica {
         self.inner.raft.data_metrics().borrow_watched().last_applied.as_ref().map(position)
     }
 
-    /// Whether what is committed waits for room on this node's disk.
+    /// Whether applying committed entries is paused because this node's disk is full.
     pub fn paused(&self) -> bool {
         *self.inner.machine.paused().borrow()
     }
@@ -276,64 +282,67 @@ impl RaftReplica {
     /// Stands for election at once, without a pre-vote.
     pub async fn elect(&self) {
         if let Err(error) = self.inner.raft.trigger().elect(false).await {
-            tracing::debug!(group = %self.inner.id, %error, "cannot stand for election");
+            tracing::debug!(group = %self.inner.id, %error, "cannot start an election");
         }
     }
 
-    /// Releases this voter from the lease of the leader of `epoch`, which no longer leads. Returns false if it already was released.
-    pub fn waive(&self, epoch: Epoch) -> bool {
+    /// Releases this voter from the lease of the leader of `epoch`, which has stopped leading. Returns false if it was
+    /// already released.
+    pub fn waive/*=>waive_lease*/(&self, epoch: Epoch) -> bool {
         self.inner.waived.fetch_max(epoch.0, Ordering::AcqRel) < epoch.0
     }
 
-    /// A node says that it leads in no term up to `term`.
-    pub fn not_led_by(&self, node: NodeId, term: u64) {
+    /// Handles a report that `node` does not lead in any term up to `term`, by waiving its lease if it is the known
+    /// leader.
+    pub fn not_led_by/*=>record_not_leading*/(&self, node: NodeId, term: u64) {
         let known = self.inner.leadership.borrow().clone();
         if known.leader == Some(node) && known.epoch.0 <= term {
             self.waive(known.epoch);
         }
     }
 
-    /// This replica leads in no term up to this one, whatever happens meanwhile. It may come to lead in the term in which it
-    /// has voted for itself.
+    /// Returns a term such that this replica is not, and never will be, the leader in that term or an earlier one. It
+    /// excludes the current term if the replica voted for itself in it.
     pub fn not_leading_up_to(&self) -> u64 {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
         vote.leader_id.term.saturating_sub(u64::from(vote.leader_id.voted_for == self.inner.replica.0))
     }
 
-    /// The leader was not dead after all.
-    pub fn unwaive(&self) {
+    /// Makes the leader's lease binding again, because the leader turned out to be alive.
+    pub fn unwaive/*=>restore_lease*/(&self) {
         self.inner.waived.store(0, Ordering::Release);
     }
 
-    /// Whether no leader has been heard of in this process, or the one that was is known to be dead.
+    /// Whether this replica has had no contact with the current term's leader since it started, or has waived that
+    /// leader's lease.
     pub fn is_leaderless(&self) -> bool {
         self.inner.leadership.borrow().leader.is_none() || self.waived()
     }
 
-    /// The leader of this term has spoken.
-    pub(super) fn hear(&self, term: u64) {
-        self.inner.heard.send_if_modified(|heard| {
-            let newer = term > *heard;
-            *heard = term.max(*heard);
+    /// Records a message from the leader of `term`.
+    pub(super) fn hear/*=>record_leader_contact*/(&self, term: u64) {
+        self.inner.heard.send_if_modified(|latest| {
+            let newer = term > *latest;
+            *latest = term.max(*latest);
             newer
         });
     }
 
-    /// Whether the lease of this voter's present leader is waived.
-    pub fn waived(&self) -> bool {
+    /// Whether the lease of this voter's current leader is waived.
+    pub fn waived/*=>is_lease_waived*/(&self) -> bool {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
         vote.committed && vote.leader_id.term == self.inner.waived.load(Ordering::Acquire)
     }
 
-    /// To be held while a peer's request is served; none once the replica stops.
-    pub(super) fn serves(&self) -> Option<TaskTrackerToken> {
-        // Counted before the question: a stop that comes between the two waits for it.
+    /// Returns a token to hold while serving a peer's request, or `None` if the replica is stopping.
+    pub(super) fn serves/*=>begin_request*/(&self) -> Option<TaskTrackerToken> {
+        // Take the token before the check, so that a concurrent `stop` waits for this request.
         let served = self.inner.serving.token();
         (!self.inner.stopped.is_cancelled()).then_some(served)
     }
 
-    /// Stops the replica; its data stays. Peers are refused from now on, and what they have under way is answered
-    /// first (at most 1 s): a core that is gone answers nobody.
+    /// Stops the replica and keeps its data. New peer requests are rejected. Those in progress get up to 1 s to finish
+    /// first, because a stopped core task would never answer them.
     pub async fn stop(&self) {
         self.inner.stopped.cancel();
         self.inner.serving.close();
@@ -349,24 +358,26 @@ impl RaftReplica {
 
     async fn not_leader(&self, forward: ForwardToLeader<TypeConfig>) -> ProposeError {
         if forward.reason == ForwardReason::LeaseExpired {
-            // For a leader that has heard of no majority for a while; the caller tries again.
+            // The leader has had no recent response from a majority. A heartbeat renews its lease for the caller's
+            // retry.
             let _ = self.inner.raft.trigger().heartbeat().await;
         }
-        ProposeError::NotLeader(forward.leader_node.map(|place| place.node))
+        ProposeError::NotLeader(forward.leader_node.map(|address| address.node))
     }
 
-    /// Nodes known to have a committed entry fsynced; none if that cannot be found out.
+    /// Returns the nodes known to have fsynced a committed entry, or nothing if they cannot be determined.
     async fn witnesses(&self, id: &LogId) -> Vec<NodeId> {
         let nodes = self.fsynced(id.leader_id.term, id.index);
         if !nodes.is_empty() {
             return nodes;
         }
-        // Boxed: each proposal would have room for it otherwise.
+        // Boxed, so that this rare path does not enlarge the future of every proposal.
         timeout(WITNESS_TIMEOUT, Box::pin(self.ask_later_leader(id))).await.ok().flatten().unwrap_or_default()
     }
 
-    /// A leader of a later term has committed the entry, and may do so before it is known here as the leader.
-    async fn ask_later_leader(&self, id: &LogId) -> Option<Vec<NodeId>> {
+    /// Queries the leader of a later term that committed the entry. The commit may be applied here before that leader
+    /// is known.
+    async fn ask_later_leader/*=>query_later_leader*/(&self, id: &LogId) -> Option<Vec<NodeId>> {
         let is_later = |now: &Leadership| now.epoch.0 > id.leader_id.term && now.leader.is_some();
         let leader = self.leadership().wait_for(is_later).await.ok()?.leader?;
         if leader == self.inner.me {
@@ -375,7 +386,7 @@ impl RaftReplica {
         self.inner.network.client(self.voter_on(leader)?, leader).fsynced(id, WITNESS_TIMEOUT).await.ok()
     }
 
-    /// At a leader: nodes known to have a committed entry fsynced, which may be of an earlier term.
+    /// On the leader, returns the nodes known to have fsynced a committed entry, which may be from an earlier term.
     pub(super) fn witnesses_as_leader(&self, id: &LogId) -> Vec<NodeId> {
         self.inner.log.state().vote.map(|vote| self.fsynced(vote.term, id.index)).unwrap_or_default()
     }
@@ -386,22 +397,22 @@ impl RaftReplica {
     }
 
     /// Publishes the leadership until the replica stops or fails.
-    async fn follow(self, host: Arc<dyn weft_host::Host>) {
+    async fn follow/*=>track_leadership*/(self, host: Arc<dyn weft_host::Host>) {
         let mut metrics = self.inner.raft.server_metrics();
         let mut term = self.inner.machine.term();
-        let mut heard = self.inner.heard.subscribe();
-        let mut stood = 0;
+        let mut leader_contact = self.inner.heard.subscribe();
+        let mut counted_term = 0;
         loop {
-            heard.borrow_and_update();
+            leader_contact.borrow_and_update();
             let now = self.present(*term.borrow_and_update());
-            self.count_election(&mut stood);
+            self.count_election(&mut counted_term);
             self.publish(now);
             tokio::select! {
                 biased;
                 () = self.inner.stopped.cancelled() => return,
                 changed = metrics.changed() => if changed.is_err() { break },
                 changed = term.changed() => if changed.is_err() { break },
-                _ = heard.changed() => {}
+                _ = leader_contact.changed() => {}
             }
         }
         self.withdraw();
@@ -419,25 +430,25 @@ impl RaftReplica {
         }
     }
 
-    /// The replica has failed while it ran, and stays so until the node starts anew.
+    /// Marks a replica that failed at runtime as fenced. The mark is not persisted, so it does not survive a restart.
     fn fence(&self, reason: &str) {
         tracing::error!(group = %self.inner.id, replica = %self.inner.replica, reason, "the replica has failed");
         self.inner.fenced.insert(self.inner.id, format!("the replica failed: {reason}"));
     }
 
-    /// Counts each term in which this replica voted for itself once.
-    fn count_election(&self, stood: &mut u64) {
+    /// Counts one election for each term in which this replica voted for itself.
+    fn count_election(&self, counted_term: &mut u64) {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
-        if vote.leader_id.voted_for == self.inner.replica.0 && vote.leader_id.term > *stood {
-            // What it began with is an election before its start.
-            if *stood > 0 || self.inner.leadership.borrow().epoch.0 > 0 {
+        if vote.leader_id.voted_for == self.inner.replica.0 && vote.leader_id.term > *counted_term {
+            // The vote found at startup belongs to an election before this process started.
+            if *counted_term > 0 || self.inner.leadership.borrow().epoch.0 > 0 {
                 self.inner.metrics.elections.inc();
             }
         }
-        *stood = (*stood).max(vote.leader_id.term);
+        *counted_term = (*counted_term).max(vote.leader_id.term);
     }
 
-    /// Nobody is known to lead, and this node does not act.
+    /// Publishes that no leader is known and that this node is not acting as one.
     fn withdraw(&self) {
         let epoch = self.inner.leadership.borrow().epoch;
         self.publish(Leadership { epoch, leader: None, acting: false });
@@ -445,7 +456,7 @@ impl RaftReplica {
 
     fn publish(&self, now: Leadership) {
         let changed = self.inner.leadership.send_if_modified(|last| {
-            assert!(now.epoch >= last.epoch, "a replica's term never goes back");
+            assert!(now.epoch >= last.epoch, "a replica's term must not decrease");
             let changed = *last != now;
             if now.leader.is_some() && (now.leader, now.epoch) != (last.leader, last.epoch) {
                 self.inner.metrics.leader_changes.inc();
@@ -460,21 +471,22 @@ impl RaftReplica {
         }
     }
 
-    fn present(&self, applied_term: u64) -> Leadership {
+    fn present/*=>current_leadership*/(&self, applied_term: u64) -> Leadership {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let place = |id: u64| metrics.membership_config.get_node(&id).map(|place| place.node);
+        let node_of = |id: u64| metrics.membership_config.get_node(&id).map(|address| address.node);
         let term = metrics.vote.leader_id.term;
         let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(self.inner.replica.0);
         let known = metrics.current_leader.filter(|_| leads || *self.inner.heard.borrow() == term);
         Leadership {
             epoch: Epoch(term),
-            leader: known.and_then(place),
+            leader: known.and_then(node_of),
             acting: leads && metrics.vote.committed && applied_term == term,
         }
     }
 
-    /// Purges the log behind checkpoints.
+    /// Purges the log after each checkpoint, keeping a tail for lagging replicas. openraft purges only up to its last
+    /// snapshot, so a snapshot marker is built first.
     async fn purge(self) {
         let mut checkpointed = self.inner.checkpointed.subscribe();
         let raft = &self.inner.raft;
@@ -501,7 +513,7 @@ impl RaftReplica {
                     break;
                 }
             }
-            assert!(upto <= covered, "only what a durable checkpoint has is purged");
+            assert!(upto <= covered, "the log must not be purged past a durable checkpoint");
             let marked = data.borrow_watched().snapshot.as_ref().is_some_and(|id| id.index >= upto);
             if !marked {
                 continue;
@@ -513,14 +525,15 @@ impl RaftReplica {
         }
     }
 
-    /// How many entries up to index `last` are within so many `times` of what is kept behind a checkpoint.
+    /// Counts the entries up to index `last` that fit within `times` times the limits `entries_kept` and `bytes_kept`.
     fn tail(&self, last: u64, times: u64) -> u64 {
         let RaftGroupConfig { entries_kept, bytes_kept, .. } = self.inner.config;
         entries_kept.saturating_mul(times).min(self.inner.log.count_within(last, bytes_kept.saturating_mul(times)))
     }
 
-    /// At the leader, what the slowest replica has that is no more than `lag_max` entries behind index `last`.
-    fn slowest(&self, last: u64, lag_max: u64) -> u64 {
+    /// Returns the lowest match index among replicas at most `lag_max` entries behind index `last`, or `last` if there
+    /// are none or this is not the leader.
+    fn slowest/*=>slowest_match_index*/(&self, last: u64, lag_max: u64) -> u64 {
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
         let matched = data.replication.iter().flat_map(|map| map.values()).flatten().map(|id| id.index);

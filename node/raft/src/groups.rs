@@ -1,4 +1,4 @@
-//! All groups of this node: their replicas are found, made, taken out of use and deleted here.
+//! The set of this node's Raft groups: looks up, creates, fences and deletes their replicas.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,18 +21,18 @@ use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, quiescence, serve
 /// How long all replicas together may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Told of a replica once it runs.
-pub type Started = Box<dyn FnOnce(&RaftReplica) + Send>;
+/// Called with a replica once it has started.
+pub type Started/*=>StartedCallback*/ = Box<dyn FnOnce(&RaftReplica) + Send>;
 
-/// What the groups are for. It makes their state machines, and is all that this crate knows of them.
-pub trait Machines: Send + Sync + 'static {
-    /// Times and limits of a group.
+/// Supplies the configuration and state machine of each group.
+pub trait Machines/*=>MachineFactory*/: Send + Sync + 'static {
+    /// The timeouts and limits of a group.
     fn config(&self, id: RaftGroup) -> RaftGroupConfig;
 
-    /// The state machine of a group, from its last checkpoint or new.
+    /// Creates a group's state machine, from its last checkpoint if there is one.
     ///
     /// # Errors
-    /// The checkpoint cannot be read, or this node has no use for the group yet.
+    /// Fails if the checkpoint cannot be read, or if this node cannot run the group yet.
     fn open(
         &self,
         id: RaftGroup,
@@ -43,19 +43,14 @@ pub trait Machines: Send + Sync + 'static {
     fn stopped(&self, id: RaftGroup);
 }
 
-/// What the groups of a node are built from.
-pub struct Parts {
-    /// The world.
+/// The dependencies of [`RaftGroups`].
+pub struct Parts/*=>RaftDependencies*/ {
     pub host: Arc<dyn Host>,
     /// Where the groups' tasks run.
     pub tasks: Tasks,
-    /// The storage, open.
     pub storage: Storage,
-    /// The links, up.
     pub links: Links,
-    /// This node.
     pub me: NodeId,
-    /// What the groups are for.
     pub machines: Arc<dyn Machines>,
 }
 
@@ -70,17 +65,17 @@ pub(super) struct Inner {
     pub(super) lane: RaftLane,
     pub(super) me: NodeId,
     pub(super) machines: Arc<dyn Machines>,
-    /// Bumped on every change of a leadership on this node.
+    /// Incremented on every leadership change of any group on this node.
     pub(super) leaderships: watch::Sender<u64>,
     running: Mutex<BTreeMap<RaftGroup, RaftReplica>>,
     /// Replicas that lack acknowledged entries or contradict their leader. They serve nothing until they are fenced.
-    forgetful: Mutex<BTreeMap<RaftGroup, String>>,
+    forgetful/*=>diverged*/: Mutex<BTreeMap<RaftGroup, String>>,
     pub(super) fenced: Fenced,
     pub(super) metrics: Metrics,
 }
 
 impl RaftGroups {
-    /// No replica runs yet.
+    /// Creates an empty set of groups.
     pub fn new(parts: Parts) -> RaftGroups {
         types::seed(parts.host.as_ref());
         let metrics = Metrics::default();
@@ -99,18 +94,18 @@ impl RaftGroups {
         }))
     }
 
-    /// Lets the replicas speak with others. Until then what they have to say waits, and so does what is asked of them.
-    pub fn take_part(&self) {
+    /// Allows the replicas to exchange Raft messages. Until then, outgoing and incoming requests wait.
+    pub fn take_part/*=>start_participating*/(&self) {
         self.0.lane.open();
     }
 
-    /// Whether `take_part` was called.
-    pub fn takes_part(&self) -> bool {
+    /// Whether `start_participating` was called.
+    pub fn takes_part/*=>is_participating*/(&self) -> bool {
         self.0.lane.is_open()
     }
 
-    /// Resolves once `take_part` was called.
-    pub async fn taking_part(&self) {
+    /// Waits until `start_participating` was called.
+    pub async fn taking_part/*=>wait_until_participating*/(&self) {
         self.0.lane.opened().await;
     }
 
@@ -118,7 +113,7 @@ impl RaftGroups {
     pub async fn peers(&self) -> BTreeSet<NodeId> {
         let mut peers = BTreeSet::new();
         for group in self.all() {
-            // One that has just started tells its membership by the time that it answers this.
+            // A replica that has just started has published its membership by the time it answers this call.
             if group.initialized().await {
                 peers.extend(group.replicas().into_values().filter(|node| *node != self.0.me));
             }
@@ -126,9 +121,10 @@ impl RaftGroups {
         peers
     }
 
-    /// Lets groups sleep whose configuration allows it; `heartbeat` is theirs. It runs for as long as the node does.
+    /// Returns the task that makes idle groups quiescent, if their configuration allows it. `heartbeat` is their
+    /// heartbeat interval. The task never ends.
     pub fn quiesce(&self, heartbeat: Duration) -> BoxFuture<'static, ()> {
-        // Boxed as in `start`.
+        // Boxed for the same reason as in `start`.
         Box::pin(Stage::Raft.of(quiescence::run(self.clone(), heartbeat)))
     }
 
@@ -142,32 +138,32 @@ impl RaftGroups {
         self.running().values().cloned().collect()
     }
 
-    /// A number that grows with every change of a leadership on this node, and when a replica is to be fenced.
+    /// Watches a counter that increases on every leadership change on this node, and when a replica must be fenced.
     pub fn leaderships(&self) -> watch::Receiver<u64> {
         self.0.leaderships.subscribe()
     }
 
-    /// What the groups of this node count.
     pub fn metrics(&self) -> &Metrics {
         &self.0.metrics
     }
 
-    /// Why a group's data here may not be used, if so.
+    /// Why this node's replica of a group is fenced, if it is.
     pub fn fenced(&self, id: RaftGroup) -> Option<String> {
         self.0.fenced.get(id)
     }
 
-    /// The groups whose data on this node failed a check, or whose replica has failed since, with the reason for a person.
+    /// The groups whose replica on this node is corrupt or has failed, each with a reason for operators.
     pub fn all_fenced(&self) -> BTreeMap<RaftGroup, String> {
         self.0.fenced.all()
     }
 
-    /// How many groups are fenced, published on change.
+    /// Watches the number of fenced groups.
     pub fn fenced_count(&self) -> watch::Receiver<u32> {
         self.0.fenced.count()
     }
 
-    /// Starts a replica that was found on the disk. One that cannot be read is fenced; the others are not held up.
+    /// Starts a replica that was found on disk. If it is corrupt or fails to start, it is fenced, which does not affect
+    /// the others.
     pub async fn recover(&self, found: RecoveredGroup) {
         let id = found.group;
         if let Some(reason) = found.fenced {
@@ -184,10 +180,10 @@ impl RaftGroups {
         }
     }
 
-    /// Makes a new replica and starts it. One that is there already is started, if it is the same.
+    /// Creates a replica and starts it. If its log already exists with the same replica ID, that log is used.
     ///
     /// # Errors
-    /// Another replica of the group is here, or it cannot be started.
+    /// Fails if this node has another replica of the group, or if the replica cannot be started.
     pub async fn create(&self, id: RaftGroup, replica: u64) -> io::Result<RaftReplica> {
         let log = match self.0.storage.log(id) {
             Some(log) if log.replica() == replica => log,
@@ -210,8 +206,8 @@ impl RaftGroups {
         Ok(())
     }
 
-    /// Takes a replica out of use whose data failed a check while it ran; its data stays, for a person to look at,
-    /// until another replica takes its place.
+    /// Stops and fences a running replica whose data failed an integrity check. The data is kept for inspection until
+    /// another replica replaces it.
     pub async fn fence(&self, id: RaftGroup, reason: String) {
         tracing::error!(group = %id, reason, "the replica is fenced: its data failed an integrity check");
         self.take_out(id).await;
@@ -220,20 +216,20 @@ impl RaftGroups {
     }
 
     /// Fences the replicas that lack acknowledged entries or contradict their leader.
-    pub async fn fence_forgetful(&self) {
-        let forgetful = self.lock_forgetful().clone();
-        for (id, reason) in forgetful {
+    pub async fn fence_forgetful/*=>fence_diverged*/(&self) {
+        let diverged = self.lock_forgetful().clone();
+        for (id, reason) in diverged {
             self.fence(id, reason).await;
             self.lock_forgetful().remove(&id);
         }
     }
 
-    /// Answers a peer's frame on `Lane::Raft`: an encoded `RaftRequest`, answered by an encoded `RaftResponse`.
+    /// Serves a peer's frame on `Lane::Raft`. Takes an encoded `RaftRequest` and returns an encoded `RaftResponse`.
     ///
     /// # Errors
-    /// The frame is none of ours.
+    /// Fails if the frame cannot be decoded.
     pub fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'_, Result<Frame, String>> {
-        // Boxed as in `start`.
+        // Boxed for the same reason as in `start`.
         Box::pin(Stage::Raft.of(serve::request(self, from, body)))
     }
 
@@ -246,19 +242,19 @@ impl RaftGroups {
     }
 
     /// Records that a replica lacks acknowledged entries or contradicts its leader. Wakes the watcher of `leaderships`, which calls
-    /// `fence_forgetful`.
-    pub(super) fn note_forgetful(&self, id: RaftGroup, reason: String) {
+    /// `fence_diverged`.
+    pub(super) fn note_forgetful/*=>mark_diverged*/(&self, id: RaftGroup, reason: String) {
         self.lock_forgetful().insert(id, reason);
         self.0.leaderships.send_modify(|changes| *changes += 1);
     }
 
-    /// What a replica lacks, if it is to be fenced for it.
-    pub(super) fn forgetful(&self, id: RaftGroup) -> Option<String> {
+    /// Why a replica was marked as diverged, if it was.
+    pub(super) fn forgetful/*=>divergence*/(&self, id: RaftGroup) -> Option<String> {
         self.lock_forgetful().get(&id).cloned()
     }
 
-    /// Starts a replica whose log exists. The future is boxed so that openraft is compiled with this crate: the body of an `async fn` is
-    /// compiled with whoever awaits it, and that is every crate above.
+    /// Starts a replica whose log exists. The future is boxed so that openraft is compiled only with this crate: the
+    /// body of an `async fn` is compiled with every crate that awaits it.
     fn start(
         &self,
         id: RaftGroup,
@@ -283,7 +279,7 @@ impl RaftGroups {
     }
 
     /// Stops a replica, if it runs.
-    async fn take_out(&self, id: RaftGroup) {
+    async fn take_out/*=>stop_replica*/(&self, id: RaftGroup) {
         let group = self.running().remove(&id);
         if let Some(group) = group {
             self.0.machines.stopped(id);
@@ -295,7 +291,7 @@ impl RaftGroups {
         self.0.running.lock()
     }
 
-    fn lock_forgetful(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RaftGroup, String>> {
+    fn lock_forgetful/*=>lock_diverged*/(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RaftGroup, String>> {
         self.0.forgetful.lock()
     }
 }

@@ -1,4 +1,4 @@
-//! openraft's log over one group of the journal.
+//! Implements openraft's log storage on one group's log in the journal.
 
 use std::fmt::Debug;
 use std::io;
@@ -28,7 +28,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// `append_bytes`: how much one read for a peer returns at most (at least one entry).
+    /// `append_bytes` limits the size of one read for a peer, which still returns at least one entry.
     pub(super) fn new(log: GroupLog, acked: Acked, append_bytes: usize) -> Log {
         Log {
             log,
@@ -44,7 +44,7 @@ impl Log {
         while from < to {
             let read = self.log.read(from..to, self.append_bytes).await?;
             let Some(last) = read.last() else { break };
-            assert!(last.at.index >= from, "a read goes on from where the last one ended");
+            assert!(last.at.index >= from, "each read must advance");
             from = last.at.index + 1;
             for entry in &read {
                 entries.push(entry_from_log(entry)?);
@@ -54,30 +54,30 @@ impl Log {
     }
 }
 
-/// Bytes of a group's entries that the journal has taken and not synced yet.
+/// Counts the bytes of a group's entries that are queued in the journal but not yet synced.
 #[derive(Clone)]
-pub(super) struct Unwritten {
+pub(super) struct Unwritten/*=>UnsyncedBytes*/ {
     bytes: watch::Sender<usize>,
     bytes_max: usize,
 }
 
 impl Unwritten {
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_over/*=>is_over_limit*/(&self) -> bool {
         *self.bytes.borrow() > self.bytes_max
     }
 
-    pub(super) async fn within(&self) {
-        // No error: the sender is here.
+    pub(super) async fn within/*=>wait_within_limit*/(&self) {
+        // This cannot fail, because `self` holds the sender.
         let _ = self.bytes.subscribe().wait_for(|bytes| *bytes <= self.bytes_max).await;
     }
 
-    /// Nobody is woken unless there were too many.
+    /// Updates the count. Waiters are woken only if it was over the limit.
     fn change(&self, to: impl FnOnce(usize) -> usize) {
         self.bytes.send_if_modified(|bytes| std::mem::replace(bytes, to(*bytes)) > self.bytes_max);
     }
 }
 
-/// A `Done` and the future that it resolves.
+/// Returns a write callback and a future that resolves to its result.
 fn wait() -> (Done, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     let done: Done = Box::new(move |result| drop(sender.send(result)));
@@ -131,7 +131,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let term = self.log.state().vote.map_or(0, |saved| saved.term);
-        assert!(vote.leader_id.term >= term, "a replica votes in no term that it has left");
+        assert!(vote.leader_id.term >= term, "a replica must not vote in an earlier term");
         let (done, durable) = wait();
         self.log.save_vote(vote_to_stored(vote), done);
         durable.await
@@ -174,7 +174,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let last = last.map(|id| position(&id));
         let state = self.log.state();
-        // An installed snapshot has already replaced what openraft truncates before it.
+        // There is nothing to remove, or an installed snapshot has already replaced the entries that openraft
+        // truncates.
         if state.last <= last || state.purged.is_some_and(|purged| last < Some(purged)) {
             return Ok(());
         }
@@ -184,8 +185,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn purge(&mut self, id: LogId) -> io::Result<()> {
-        // openraft's core stands still until this returns, and nothing needs the purge to be durable: after a crash the entries are
-        // there again. If the journal fails, the next append says so.
+        // openraft's core task is blocked until this returns, and the purge need not be durable: after a crash the
+        // entries simply reappear. If the journal has failed, the next append reports it.
         self.log.purge(position(&id), Box::new(drop));
         Ok(())
     }
@@ -207,7 +208,7 @@ mod tests {
         let config = StorageConfig { ballast_bytes: Default::default(), ..StorageConfig::default() };
         let (storage, _) = Storage::open(host.clone(), "/data".into(), config, &Tasks::new(host)).await.unwrap();
         let mut log = Log::new(storage.create_group(RaftGroup(1), 1).await.unwrap(), Acked::default(), 1 << 10);
-        // The journal's task has this thread only when the test waits.
+        // The journal task shares this thread, so it runs only when the test yields.
         log.purge(log_id(LogPosition::default())).now_or_never().expect("it does not wait").unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! openraft's state machine over one of ours.
+//! Implements openraft's state machine trait on a Weft `StateMachine`.
 
 use std::io;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use super::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
 use super::{Manifest, Metrics};
 use weft_host::{BoxFuture, Host, Stage, Tasks};
 
-/// A snapshot as openraft hands it around.
+/// The snapshot data that is passed through openraft.
 pub(super) struct Snapshot {
-    /// At its sender.
+    /// The manifest, on the sending node.
     pub(super) manifest: Manifest,
-    /// Keeps the sender's files.
+    /// Pins the files on the sending node.
     pin: Option<Box<dyn Send + Sync>>,
-    /// At its receiver, if it has arrived; nothing stands for a state that the machine already has.
+    /// The received snapshot, on the receiving node. `None` if the state machine already has this state.
     staged: Option<Staged>,
 }
 
 impl Snapshot {
-    /// Stands for a state that the machine already has.
+    /// An empty snapshot that only marks a position which the state machine has already reached.
     fn marker() -> Snapshot {
         Snapshot { manifest: Manifest { bytes: bytes::Bytes::new() }, pin: None, staged: None }
     }
@@ -39,28 +39,28 @@ impl Snapshot {
     }
 }
 
-/// A write that a state machine has asked for.
+/// A write returned by `StateMachine::write`.
 type Write = BoxFuture<'static, io::Result<()>>;
 
-type Made = openraft::Snapshot<super::types::Committed, u64, super::types::ReplicaAddress, Snapshot>;
+type Made/*=>OpenraftSnapshot*/ = openraft::Snapshot<super::types::Committed, u64, super::types::ReplicaAddress, Snapshot>;
 
 struct Shared {
     host: Arc<dyn Host>,
     tasks: Tasks,
     metrics: Metrics,
     machine: Mutex<Box<dyn AnyMachine>>,
-    /// Held while what is applied is written; taken before `machine`.
+    /// Held while applied data is being written. Lock it before `machine`.
     writing: Arc<Mutex<()>>,
     /// The term of the last entry applied.
     term: watch::Sender<u64>,
     started: AtomicBool,
-    /// What is committed waits for room on the disk.
+    /// Whether applying is paused because the disk is full.
     paused: watch::Sender<bool>,
-    /// The replica stops.
+    /// Cancelled when the replica stops.
     stopped: CancellationToken,
 }
 
-/// One of our state machines, as openraft sees it. Clones share it.
+/// Adapts a Weft state machine to openraft. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Machine(Arc<Shared>);
 
@@ -86,41 +86,41 @@ impl Machine {
         }))
     }
 
-    /// Whether what is committed waits for room on the disk.
+    /// Whether applying is paused because the disk is full.
     pub(super) fn paused(&self) -> &watch::Sender<bool> {
         &self.0.paused
     }
 
-    /// Has what is applied written while more is applied. There is one write at a time, so that a disk that is slower than
-    /// the log holds the log up here.
+    /// Starts a write in the background, so that applying can continue. Waits for the previous write first, which
+    /// applies backpressure if the disk is slower than the log.
     async fn write(&self, write: Write) {
-        let alone = self.0.writing.clone().lock_owned().await;
+        let exclusive = self.0.writing.clone().lock_owned().await;
         let shared = self.0.clone();
         self.0.tasks.spawn("cannot write applied entries", async move {
             written(&shared, write).await;
-            drop(alone);
+            drop(exclusive);
         });
     }
 
-    /// Ends the process, and never returns: a replica that cannot apply what is committed must not go on as if it
-    /// had. A task of the Host does it, since openraft's own are out of the simulated Host's reach.
-    async fn end<T>(&self, reason: String) -> T {
+    /// Aborts the process, because a replica that cannot apply a committed entry must not continue. The abort runs in a
+    /// `Host` task, because the simulated host does not control openraft's tasks.
+    async fn end/*=>abort*/<T>(&self, reason: String) -> T {
         let host = self.0.host.clone();
         self.0.tasks.spawn("abort", async move { host.abort(&reason) });
         std::future::pending().await
     }
 
-    /// From now on a snapshot is asked for by a replica that lags, not by the recovery.
+    /// Marks the end of startup. From then on, openraft requests a snapshot only to send it to a lagging replica.
     pub(super) fn started(&self) {
         self.0.started.store(true, Ordering::Release);
     }
 
-    /// The term of the last entry applied, published when it grows.
+    /// Watches the term of the last applied entry.
     pub(super) fn term(&self) -> watch::Receiver<u64> {
         self.0.term.subscribe()
     }
 
-    /// Brings a peer's snapshot here whole. The state is replaced only when openraft says so.
+    /// Receives a peer's snapshot completely. The state is replaced only when openraft calls `install_snapshot`.
     pub(super) async fn stage(&self, from: NodeId, meta: &SnapshotMeta, manifest: Manifest) -> io::Result<Snapshot> {
         let Some(at) = meta.last_log_id.as_ref().map(position) else { return Ok(Snapshot::marker()) };
         let staged = {
@@ -134,14 +134,14 @@ impl Machine {
     }
 }
 
-/// Writes what is applied, however long the disk is full: nothing of it is forgotten, and the replica does not go far
-/// without it.
-async fn written(shared: &Shared, mut write: Write) {
+/// Writes applied data, retrying for as long as the disk is full. The data stays buffered meanwhile, and applying stops
+/// once the next write is due.
+async fn written/*=>write_with_retries*/(shared: &Shared, mut write: Write) {
     let mut pause = None;
     loop {
         match write.await {
             Ok(()) => return,
-            // Its folder may be gone already.
+            // The replica's directory may already be deleted.
             Err(_) if shared.stopped.is_cancelled() => return,
             Err(error) if weft_storage::is_full(&error) => {
                 pause.get_or_insert_with(|| Pause::begin(shared, &error));
@@ -158,7 +158,7 @@ async fn written(shared: &Shared, mut write: Write) {
     }
 }
 
-/// A replica that waits for room on the disk, until it drops.
+/// Marks the replica as paused on a full disk until it is dropped.
 struct Pause<'a>(&'a Shared);
 
 impl<'a> Pause<'a> {
@@ -188,7 +188,7 @@ fn meta_of(machine: &dyn AnyMachine) -> io::Result<SnapshotMeta> {
 impl RaftSnapshotBuilder<TypeConfig> for Machine {
     type SnapshotData = Snapshot;
 
-    /// A marker only: the log may be purged as far as checkpoints reach, and a peer gets a manifest when it asks.
+    /// Builds only a marker, which lets openraft purge the log. A real snapshot is taken when a peer needs one.
     async fn build_snapshot(&mut self) -> io::Result<Made> {
         let machine = self.0.machine.lock().await;
         Ok(Made { meta: meta_of(machine.as_ref())?, snapshot: Snapshot::marker() })
@@ -214,11 +214,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut term = *self.0.term.borrow();
         while let Some((entry, responder)) = entries.try_next().await? {
             let at = position(&entry.log_id);
-            // The state has it already.
+            // The checkpoint or snapshot already includes this entry.
             if machine.applied().is_some_and(|applied| at.index <= applied.index) {
                 continue;
             }
-            assert!(at.term >= term, "the terms of a log never go back");
+            assert!(at.term >= term, "terms in a log must not decrease");
             let response = match entry.payload {
                 EntryPayload::Blank => {
                     machine.note(at, None);
@@ -239,8 +239,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 answers.push((responder, response));
             }
         }
-        assert!(last.is_none() || machine.applied() == last, "a state knows what it has applied");
-        // Proposers are answered only after readers can see what they proposed, and do not wait for the disk.
+        assert!(last.is_none() || machine.applied() == last, "the state machine must report the last applied position");
+        // Respond to proposers only after readers can see their entries, but without waiting for the segment write.
         machine.publish();
         let write = machine.write();
         drop(machine);
@@ -258,12 +258,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.clone()
     }
 
-    /// openraft has accepted the snapshot: the vote was not stale, and what is committed here is older. It purges
-    /// the log and appends only after this.
+    /// Called once openraft has accepted the snapshot: the vote is current and the local commit position is older.
+    /// openraft purges the log and resumes appending only after this returns.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
         let Some(at) = meta.last_log_id.as_ref().map(position) else { return Ok(()) };
-        // What is being written belongs to the state that goes.
-        let _alone = self.0.writing.lock().await;
+        // Wait for the write in progress, which belongs to the state that is being replaced.
+        let _exclusive = self.0.writing.lock().await;
         let mut machine = self.0.machine.lock().await;
         if machine.applied() >= Some(at) {
             return Ok(());
@@ -293,7 +293,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             None => return Ok(Some(Made { meta, snapshot: Snapshot::marker() })),
         };
         let (at, manifest, pin) = match taken {
-            // To openraft any error is the replica's end. The sender makes nothing of a marker, and asks again.
+            // Any error would stop the replica. Return a marker instead, which `full_snapshot` does not send, so
+            // openraft retries.
             Err(error) if weft_storage::is_full(&error) => {
                 return Ok(Some(Made { meta, snapshot: Snapshot::marker() }));
             }
@@ -313,7 +314,7 @@ mod tests {
     use crate::{PinnedSnapshot, StateMachine};
     use weft_host::testing::{MemoryDisk, TestHost};
 
-    /// Has something to write after each run of applies, and a disk that is full while it is told so.
+    /// A state machine that always has a write due, which fails with a full disk while the flag is set.
     struct Full(Arc<AtomicBool>);
 
     impl StateMachine for Full {
@@ -341,10 +342,10 @@ mod tests {
             Box::pin(async { Err(io::ErrorKind::StorageFull.into()) })
         }
         fn stage(&self, _: NodeId, _: LogPosition, _: Bytes, _: Manifest) -> BoxFuture<'static, io::Result<()>> {
-            unreachable!("nobody sends a snapshot")
+            unreachable!("the tests send no snapshot")
         }
         fn install(&mut self, _: LogPosition, (): ()) -> BoxFuture<'_, io::Result<()>> {
-            unreachable!("nobody sends a snapshot")
+            unreachable!("the tests send no snapshot")
         }
     }
 
@@ -356,11 +357,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_replica_goes_on_while_it_writes_and_waits_for_room_before_it_writes_more() {
+    async fn full_disk_pauses_apply_at_second_write() {
         let full = Arc::new(AtomicBool::new(true));
         let (mut machine, _stopped) = machine(&full);
         let shared = machine.0.clone();
-        machine.apply(futures::stream::empty()).await.expect("it is answered before it is written");
+        machine.apply(futures::stream::empty()).await.expect("apply returns before the write finishes");
         {
             let mut more = std::pin::pin!(machine.apply(futures::stream::empty()));
             assert!(futures::poll!(more.as_mut()).is_pending(), "one write at a time");
@@ -369,7 +370,7 @@ mod tests {
             }
             assert_eq!(shared.metrics.paused_groups.get(), 1);
             full.store(false, Ordering::Relaxed);
-            more.await.expect("there is room in the end");
+            more.await.expect("apply resumes once there is space");
         }
         drop(shared.writing.lock().await);
         assert!(!*machine.paused().borrow());
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_a_full_disk_does_not_take_is_no_ones_end() {
+    async fn snapshot_on_full_disk_returns_marker() {
         let (mut machine, _stopped) = machine(&Arc::default());
         machine.started();
         let made = machine.get_current_snapshot().await.expect("no error").expect("a marker");
@@ -387,10 +388,10 @@ mod tests {
     #[tokio::test]
     async fn a_replica_that_stops_waits_no_longer() {
         let (mut machine, stopped) = machine(&Arc::new(AtomicBool::new(true)));
-        machine.apply(futures::stream::empty()).await.expect("it is answered before it is written");
+        machine.apply(futures::stream::empty()).await.expect("apply returns before the write finishes");
         let mut more = std::pin::pin!(machine.apply(futures::stream::empty()));
         assert!(futures::poll!(more.as_mut()).is_pending());
         stopped.cancel();
-        more.await.expect("nobody waits for room any more");
+        more.await.expect("stopping ends the wait for space");
     }
 }

@@ -1,4 +1,4 @@
-//! Who the replicas of a group are, and how that is changed.
+//! A group's membership and changes to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -18,47 +18,48 @@ use super::{RaftReplica, offline};
 const CAUGHT_UP_ENTRIES: u64 = 64;
 
 impl RaftReplica {
-    /// Whether this replica has stopped or failed: it answers no peer any more.
+    /// Whether this replica has stopped or failed, in which case it serves no peer requests.
     pub fn is_stopped(&self) -> bool {
         self.inner.stopped.is_cancelled()
     }
 
-    /// Whether this replica votes, as far as it knows.
+    /// Whether this replica is running and is a voter in its latest membership.
     pub fn votes(&self) -> bool {
         !self.is_stopped() && self.voters().contains_key(&self.inner.replica.0)
     }
 
-    /// The present membership: the newest in this replica's log, committed or not.
+    /// The current membership: the newest in this replica's log, committed or not.
     pub fn members(&self) -> Members {
         offline::members(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 
-    /// Voters of the present membership (of both halves of a joint one) and their nodes.
+    /// The voters of the current membership, including both sets of a joint one, and their nodes.
     pub fn voters(&self) -> BTreeMap<u64, NodeId> {
         let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
-        let place = |id: u64| membership.get_node(&id).map(|place| (id, place.node));
-        membership.voter_ids().filter_map(place).collect()
+        let with_node = |id: u64| membership.get_node(&id).map(|address| (id, address.node));
+        membership.voter_ids().filter_map(with_node).collect()
     }
 
-    /// The voter on a node. While it takes the place of one that has failed there, both are voters, and it has the higher id.
+    /// The voter on `node`. While a failed replica is being replaced on the same node both are voters, and this returns
+    /// the new one, which has the higher ID.
     pub(super) fn voter_on(&self, node: NodeId) -> Option<u64> {
         self.voters().into_iter().rfind(|(_, on)| *on == node).map(|(replica, _)| replica)
     }
 
-    /// All replicas of the present membership and their nodes.
+    /// All replicas of the current membership and their nodes.
     pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
         let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
-        membership.nodes().map(|(id, place)| (*id, place.node)).collect()
+        membership.nodes().map(|(id, address)| (*id, address.node)).collect()
     }
 
-    /// Whether the present membership is committed and not joint: the next change may begin.
+    /// Whether the current membership is committed and not joint, so that the next change may begin.
     pub fn settled(&self) -> bool {
         let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
         metrics.membership_config == metrics.committed_membership_config
             && metrics.membership_config.get_joint_config().len() == 1
     }
 
-    /// At the leader: whether a replica has nearly all of the log.
+    /// On the leader, returns whether a replica is at most `CAUGHT_UP_ENTRIES` entries behind.
     pub fn caught_up(&self, replica: u64) -> bool {
         let data = self.inner.raft.data_metrics().borrow_watched().clone();
         let last = data.last_log.as_ref().map_or(0, |id| id.index);
@@ -71,7 +72,7 @@ impl RaftReplica {
         self.inner.raft.is_initialized().await.unwrap_or(true)
     }
 
-    /// Gives a new group its first membership. Safe on several replicas, if it is the same.
+    /// Sets a new group's first membership. Several replicas may call this, if all pass the same voters.
     pub async fn initialize(&self, voters: &BTreeMap<u64, NodeId>) -> io::Result<()> {
         let voters: BTreeMap<u64, ReplicaAddress> =
             voters.iter().map(|(id, node)| (*id, ReplicaAddress { node: *node })).collect();
@@ -82,20 +83,20 @@ impl RaftReplica {
         }
     }
 
-    /// At the leader: adds a replica that receives the log and does not vote.
+    /// On the leader, adds a learner: a replica that receives the log but does not vote.
     pub async fn add_learner(&self, replica: u64, node: NodeId) -> io::Result<()> {
         let adding = self.inner.raft.add_learner(replica, ReplicaAddress { node }, false);
         self.change(adding).await
     }
 
-    /// At the leader: makes these replicas, all known and caught up, the voters, through a joint membership.
+    /// On the leader, replaces the voters through a joint membership. All must already be members and caught up.
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> io::Result<()> {
         let changing = self.inner.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false);
         self.change(changing).await
     }
 
-    /// At the leader: ends a change of the voters whose leader was lost, or has handed over, while both sets of voters counted.
-    /// Nobody else would.
+    /// On the leader, completes a membership change that a previous leader left in its joint phase. openraft does not
+    /// do this itself.
     pub async fn finish_change(&self) -> io::Result<()> {
         let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
         let is_committed = metrics.membership_config == metrics.committed_membership_config;
@@ -105,7 +106,7 @@ impl RaftReplica {
         }
     }
 
-    /// At the leader: forgets learners.
+    /// On the leader, removes learners.
     pub async fn drop_learners(&self, replicas: BTreeSet<u64>) -> io::Result<()> {
         let changing = self.inner.raft.change_membership(ChangeMembers::RemoveNodes(replicas), true);
         self.change(changing).await

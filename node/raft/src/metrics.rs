@@ -1,4 +1,4 @@
-//! What the Raft groups of this node count, and which of them may not be used.
+//! Raft metrics, and the set of fenced groups.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -19,21 +19,21 @@ pub struct Metrics {
     pub leader_changes: Counter,
     /// Commands proposed at this node.
     pub proposals: Counter,
-    /// Seconds from a proposal to its end, whatever it was.
+    /// Seconds from a proposal to its result, successful or not.
     pub propose_seconds: Histogram,
-    /// Snapshots that peers have taken from this node.
+    /// Snapshots sent to peers.
     pub snapshots_sent: Counter,
-    /// Snapshots that replaced a state of this node.
+    /// Snapshots installed on this node.
     pub snapshots_installed: Counter,
-    /// Groups whose replica here failed a check or stopped by itself.
+    /// Groups whose replica on this node is corrupt or has failed.
     pub fenced_groups: Gauge,
-    /// Groups whose replica here waits for room on the disk before it applies more.
+    /// Groups whose replica on this node is paused because the disk is full.
     pub paused_groups: Gauge,
     /// Groups that this node leads.
     pub groups_led: Gauge,
-    /// Groups whose replica here sleeps.
+    /// Groups whose replica on this node is quiescent.
     pub quiescent_groups: Gauge,
-    /// 1 if the replicas took part before all their peers had accepted this start.
+    /// 1 if the replicas started participating before all their peers had accepted this start.
     pub accept_timeouts: Counter,
 }
 
@@ -113,16 +113,16 @@ impl Metrics {
     }
 }
 
-/// Groups whose replica on this node may not be used, with the reason for a person. Clones share it.
+/// The groups whose replica on this node must not be used, each with a reason for operators. Clones share the set.
 #[derive(Clone, Default)]
-pub(super) struct Fenced {
+pub(super) struct Fenced/*=>FencedGroups*/ {
     reasons: Arc<Mutex<BTreeMap<RaftGroup, String>>>,
     count: Gauge,
-    told: watch::Sender<u32>,
+    told/*=>count_watch*/: watch::Sender<u32>,
 }
 
 impl Fenced {
-    /// An empty list whose length `count` shows.
+    /// Creates an empty set that reports its size in `count`.
     pub(super) fn new(count: Gauge) -> Fenced {
         Fenced { reasons: Arc::default(), count, told: watch::Sender::default() }
     }
@@ -143,7 +143,7 @@ impl Fenced {
         self.change(|reasons| reasons.clone())
     }
 
-    /// How many there are, published on change.
+    /// Watches the number of fenced groups.
     pub(super) fn count(&self) -> watch::Receiver<u32> {
         self.told.subscribe()
     }
@@ -153,7 +153,7 @@ impl Fenced {
         let result = change(&mut reasons);
         let count = u32::try_from(reasons.len()).unwrap_or(u32::MAX);
         self.count.set(i64::from(count));
-        self.told.send_if_modified(|told| std::mem::replace(told, count) != count);
+        self.told.send_if_modified(|last| std::mem::replace(last, count) != count);
         result
     }
 }

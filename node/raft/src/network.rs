@@ -1,5 +1,5 @@
-//! openraft's network over the links: one request per message on `Lane::Raft`. The link coalesces what is
-//! queued at one wake-up, so the messages of all groups to one peer leave in one flush.
+//! Implements openraft's network on the links, with one request per message on `Lane::Raft`. The link coalesces the
+//! frames queued at one wake-up, so the messages of all groups to one peer leave in one flush.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -33,13 +33,14 @@ use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
 use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
 use weft_storage::GroupLog;
 
-/// How long the answer to entries may take. A link loses nothing, and says when it has ended: to send them again on the same one only
-/// puts them behind themselves, and on a slow one nothing would ever be answered in time again.
+/// The timeout for an append with entries. It is long because a link is reliable and reports its own failure. A resend
+/// on the same link would only queue behind the original, and on a slow link every later append would time out too.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long replication waits for a dead node before it reports a failure, after which openraft can purge the log.
 const DEAD_PEER_WAIT: Duration = Duration::from_millis(500);
 
-/// The Raft lane to all peers. Nothing passes it, in either direction, until this node takes part. Cheap to clone.
+/// The Raft lane to all peers. No message passes in either direction until this node starts participating. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(super) struct RaftLane {
     links: Links,
@@ -67,7 +68,7 @@ impl RaftLane {
         self.links.verdicts()
     }
 
-    /// Sends an encoded `RaftRequest`. A refusal is an error, too.
+    /// Sends an encoded `RaftRequest`. A `Refused` response is returned as an error.
     pub(super) async fn request(&self, to: NodeId, body: Parts, timeout: Duration) -> Result<Response, Failure> {
         if !self.is_open() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
             return Err(RPCError::Unreachable(Unreachable::from_string("this node is not participating in Raft yet")));
@@ -83,7 +84,7 @@ impl RaftLane {
     }
 }
 
-/// Makes the clients of one group's replica.
+/// Creates the clients through which one replica reaches its peers.
 #[derive(Clone)]
 pub(super) struct Network {
     pub(super) lane: RaftLane,
@@ -92,7 +93,7 @@ pub(super) struct Network {
     pub(super) from: u64,
     pub(super) log: GroupLog,
     pub(super) acked: Acked,
-    /// The first index that the log is to keep.
+    /// The first index that the log must keep. Earlier entries are due to be purged.
     pub(super) kept_from: Arc<AtomicU64>,
     pub(super) commit_linger: Duration,
     pub(super) in_flight_max: usize,
@@ -115,15 +116,15 @@ impl Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, to: u64, place: &ReplicaAddress) -> Client {
-        self.client(to, place.node)
+    async fn new_client(&mut self, to: u64, address: &ReplicaAddress) -> Client {
+        self.client(to, address.node)
     }
 }
 
 pub(super) type Failure = RPCError<TypeConfig>;
 
-pub(super) fn unexpected(what: &str) -> Failure {
-    RPCError::Network(NetworkError::from_string(what))
+pub(super) fn unexpected(problem: &str) -> Failure {
+    RPCError::Network(NetworkError::from_string(problem))
 }
 
 impl Client {
@@ -132,13 +133,14 @@ impl Client {
         wire::RaftRequest { group, from, to: self.to, request: None, acked: None }
     }
 
-    async fn ask(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {
+    async fn ask/*=>call*/(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {
         let request = wire::RaftRequest { request: Some(request), ..self.envelope() };
         self.network.lane.request(self.node, vec![request.encode_to_vec().into()], timeout).await
     }
 
     async fn append(&self, request: Append, timeout: Duration) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
-        // openraft purges nothing that a follower is being sent, however far it lags. After a failure it does, and sends a snapshot.
+        // openraft does not purge entries that it is sending to a follower, however far that follower lags. Failing the
+        // append lets it purge them and send a snapshot instead.
         if request
             .entries
             .first()
@@ -165,7 +167,7 @@ impl Client {
         Ok(response)
     }
 
-    /// Asks the replica to stand for election with the leave of the leader that asks.
+    /// Requests that the replica start an election, authorized by the current leader.
     pub(super) async fn transfer(
         &self,
         request: &TransferLeaderRequest<TypeConfig>,
@@ -178,11 +180,11 @@ impl Client {
         }
     }
 
-    /// Asks the replica, if it leads, which nodes have a committed entry fsynced.
+    /// Queries a leader for the nodes that have fsynced a committed entry.
     pub(super) async fn fsynced(&self, entry: &LogId, timeout: Duration) -> Result<Vec<NodeId>, Failure> {
         match self.ask(Request::Fsynced(convert::log_id_to_wire(entry)), timeout).await? {
             Response::Fsynced(answer) => Ok(answer.nodes.into_iter().map(NodeId).collect()),
-            _ => Err(unexpected("unexpected response to a log probe")),
+            _ => Err(unexpected("unexpected response to an fsync query")),
         }
     }
 
@@ -195,11 +197,11 @@ impl Client {
         waited.map(drop).map_err(|_| RPCError::Unreachable(Unreachable::from_string("the node is dead")))
     }
 
-    /// Resolves when the link to the replica's node has gone silent or is lost.
+    /// Waits until the link to the replica's node is suspect or lost.
     pub(super) async fn lost(&self) {
         let mut verdicts = self.network.lane.verdicts();
         let up = |verdicts: &Verdicts| matches!(verdicts.get(&self.node), Some((_, Verdict::Up)));
-        // An error means that this node stops.
+        // An error means that this node is stopping.
         let _ = verdicts.wait_for(|verdicts| !up(verdicts)).await;
     }
 }
@@ -288,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             meta: Some(convert::meta_to_wire(&snapshot.meta)),
             manifest: snapshot.snapshot.manifest.bytes.clone(),
         };
-        // `snapshot` lives until the answer: the receiver fetches the files that its pin keeps.
+        // Keep `snapshot` until the response arrives, because it pins the files that the receiver fetches.
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

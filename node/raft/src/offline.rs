@@ -1,5 +1,5 @@
-//! The log of a replica that does not run: read, and ended so that the replica goes on alone. For data folders of nodes that
-//! are stopped.
+//! Reads and modifies the log of a replica that is not running, for recovery from quorum loss on a stopped node's data
+//! directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,23 +14,23 @@ use weft_storage::{GroupLog, LogEntry};
 use super::convert::{payload_from_bytes, payload_to_bytes, stored_from_bytes};
 use super::types::{Command, Membership, Payload, ReplicaAddress};
 
-/// Bytes of entries read at a time.
+/// The number of bytes of entries read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// What an entry of a log is.
-pub enum Logged {
-    /// A command of its state machine.
+/// A decoded log entry.
+pub enum Logged/*=>LoggedEntry*/ {
+    /// A state machine command.
     Command(Bytes),
-    /// Who is in the group from there on.
+    /// A new membership.
     Members(Members),
-    /// Nothing.
+    /// A blank entry, as written by a new leader.
     Blank,
 }
 
 /// Reads all entries that a log has, in order.
 ///
 /// # Errors
-/// The log is damaged.
+/// Fails if the log is corrupt or `each` fails.
 pub async fn read(log: &GroupLog, mut each: impl FnMut(LogPosition, Logged) -> io::Result<()>) -> io::Result<()> {
     let state = log.state();
     let end = state.last.map_or(0, |last| last.index + 1);
@@ -51,10 +51,11 @@ pub async fn read(log: &GroupLog, mut each: impl FnMut(LogPosition, Logged) -> i
     Ok(())
 }
 
-/// The members that a checkpoint names: an encoded `internal.v1.StoredMembership`, as `StateMachine::membership` gives it.
+/// Decodes a checkpoint's membership: an encoded `internal.v1.StoredMembership`, as returned by
+/// `StateMachine::membership`.
 ///
 /// # Errors
-/// It is none.
+/// Fails if the bytes are not a valid membership.
 pub fn members_of(checkpoint: &Bytes) -> io::Result<Members> {
     Ok(members(stored_from_bytes(checkpoint)?.membership()))
 }
@@ -62,18 +63,18 @@ pub fn members_of(checkpoint: &Bytes) -> io::Result<Members> {
 pub(super) fn members(membership: &Membership) -> Members {
     Members {
         voters: membership.get_joint_config().clone(),
-        replicas: membership.nodes().map(|(replica, place)| (*replica, place.node)).collect(),
+        replicas: membership.nodes().map(|(replica, address)| (*replica, address.node)).collect(),
     }
 }
 
-/// Ends a log with a membership of this replica alone, on node `me`, and then these commands. When the replica runs, it elects
-/// itself and commits all that it has. The other replicas of its group must never be heard again.
+/// Appends a membership with this replica, on node `me`, as the only voter, followed by `commands`. When the replica
+/// next runs, it elects itself and commits its whole log. The group's other replicas must never contact it again.
 ///
 /// # Errors
-/// The disk's.
-pub async fn go_on_alone(log: &GroupLog, me: NodeId, commands: Vec<Bytes>) -> io::Result<()> {
-    let places = BTreeMap::from([(log.replica(), ReplicaAddress { node: me })]);
-    let alone = Membership::new(vec![BTreeSet::from([log.replica()])], places).map_err(io::Error::other)?;
+/// A storage error.
+pub async fn go_on_alone/*=>force_single_voter*/(log: &GroupLog, me: NodeId, commands: Vec<Bytes>) -> io::Result<()> {
+    let addresses = BTreeMap::from([(log.replica(), ReplicaAddress { node: me })]);
+    let alone = Membership::new(vec![BTreeSet::from([log.replica()])], addresses).map_err(io::Error::other)?;
     let alone = Payload::Membership(alone);
     let payloads = commands.iter().map(|command| EntryPayload::Normal(Command::wrap(command)));
     let last = log.state().last;

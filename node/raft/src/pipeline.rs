@@ -1,4 +1,4 @@
-//! Several appends on their way to one follower: the next leaves before the last is answered.
+//! Pipelines appends to one follower: each is sent without waiting for the previous response.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use openraft::raft::{AppendEntriesResponse, StreamAppendResult};
 use super::network::{Failure, unexpected};
 use super::types::{Append, TypeConfig};
 
-/// Sends `appends` in order, up to `in_flight_max` at a time, and tells what came of each in that order. It ends behind the first that
-/// the follower has not taken.
+/// Sends `appends` in order, at most `in_flight_max` at a time, and yields their results in the same order. The stream
+/// ends after the first append that the follower does not accept.
 pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>>(
     appends: impl Stream<Item = Append> + Unpin,
     in_flight_max: usize,
     send: impl Fn(Append) -> F,
 ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Failure>> {
-    // Each append that has no answer yet holds one.
+    // Each append in flight holds a clone, so the reference count is their number plus one.
     let unanswered = Arc::new(());
     let sent = appends.map(move |append| {
         let prev = append.prev_log_id;
@@ -27,7 +27,8 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
             let response = answer.await?;
             drop(held);
             match response {
-                // It may have overtaken the one before, on a new link. openraft would take that for a follower that has lost entries.
+                // On a new link this append may have overtaken the previous one. openraft would treat the conflict as a
+                // follower that has lost entries.
                 AppendEntriesResponse::Conflict if follows => Err(unexpected("an append arrived out of order")),
                 AppendEntriesResponse::PartialSuccess(matched) if matched < last.or(prev) => {
                     Err(unexpected("an append was only partly accepted"))
@@ -39,8 +40,8 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
     stream::unfold(Some(sent.buffered(in_flight_max)), |results| async {
         let mut results = results?;
         let result = results.next().await?;
-        let goes_on = matches!(result, Ok(Ok(_)));
-        Some((result, goes_on.then_some(results)))
+        let accepted = matches!(result, Ok(Ok(_)));
+        Some((result, accepted.then_some(results)))
     })
 }
 
@@ -56,7 +57,7 @@ pub(crate) mod tests {
     use crate::convert::log_id;
     use crate::types::{Entry, Vote};
 
-    /// An append after index `prev` that says that all up to `commit` is committed.
+    /// An append of `entries` blank entries after index `prev`, with commit index `commit`.
     pub(crate) fn append(prev: u64, entries: u64, commit: u64) -> Append {
         let at = |index| log_id(LogPosition { term: 1, index });
         let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
@@ -70,7 +71,8 @@ pub(crate) mod tests {
 
     type Reply = oneshot::Sender<AppendEntriesResponse<TypeConfig>>;
 
-    /// What comes of four appends of an entry each: the index that is matched, `None` for a conflict, or an error. And where they arrive.
+    /// Pipelines four appends of one entry each. Returns their results (the matched index, `None` for a conflict, or an
+    /// error) and a function that returns the reply channels of the appends sent so far.
     fn four(in_flight_max: usize) -> (impl Stream<Item = Result<Option<u64>, ()>>, impl FnMut() -> Vec<Reply>) {
         let (sent, mut arrived) = mpsc::unbounded();
         let send = move |_| {
@@ -84,11 +86,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn appends_leave_before_the_last_is_answered_and_are_told_in_order() {
+    fn pipelines_appends_and_yields_results_in_order() {
         let (results, mut arrived) = four(2);
         let mut results = Box::pin(results);
         assert_eq!(results.next().now_or_never(), None);
-        let [first, second] = <[Reply; 2]>::try_from(arrived()).expect("two are under way");
+        let [first, second] = <[Reply; 2]>::try_from(arrived()).expect("two are in flight");
         second.send(AppendEntriesResponse::Success).expect("it waits");
         assert_eq!(results.next().now_or_never(), None);
         first.send(AppendEntriesResponse::Success).expect("it waits");
@@ -100,18 +102,18 @@ pub(crate) mod tests {
 
     #[test]
     fn only_an_append_that_was_alone_can_conflict() {
-        for (in_flight_max, told) in [(1, Ok(None)), (2, Err(()))] {
+        for (in_flight_max, second_result) in [(1, Ok(None)), (2, Err(()))] {
             let (results, mut arrived) = four(in_flight_max);
             let mut results = Box::pin(results);
             let mut answers = [AppendEntriesResponse::Success, AppendEntriesResponse::Conflict].into_iter();
-            for expected in [Ok(Some(2)), told] {
+            for expected in [Ok(Some(2)), second_result] {
                 if answers.len() > 0 {
                     assert_eq!(results.next().now_or_never(), None);
                     arrived().into_iter().zip(&mut answers).for_each(|(reply, it)| reply.send(it).expect("it waits"));
                 }
                 assert_eq!(results.next().now_or_never(), Some(Some(expected)));
             }
-            assert_eq!(results.next().now_or_never(), Some(None), "nothing is told behind it");
+            assert_eq!(results.next().now_or_never(), Some(None), "the stream ends after a failure");
         }
     }
 }

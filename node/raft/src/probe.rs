@@ -14,16 +14,17 @@ use super::network::Failure;
 use super::types::{Append, LogId, TypeConfig, command_bytes};
 
 /// Up to this many bytes, sending entries is cheaper than another round trip.
-const UNASKED_BYTES_MAX: usize = 64 << 10;
-/// The entries to ask about, as distances from the newest candidate. A follower is rarely more than one round behind.
+const UNASKED_BYTES_MAX/*=>UNPROBED_BYTES_MAX*/: usize = 64 << 10;
+/// The entries to probe, as distances from the newest candidate. A follower is rarely more than one round behind.
 const DISTANCES: [u64; 3] = [0, 1, 3];
 /// The size of the range that openraft probes (its private `MAX_ENTRIES_PER_PROBE`). It asserts that no acknowledgement goes beyond.
 const PROBE_ENTRIES_MAX: u64 = 8;
 
-/// What one leader has found out about one follower.
+/// One leader's probing state for one follower.
 pub(super) struct Probes {
-    /// The lowest index that it was found to lack. What follows is not asked about: a follower that catches up loses no round trips.
-    lacks: AtomicU64,
+    /// The lowest index that the follower is known to lack. Later entries are not probed, so a follower that is
+    /// catching up loses no round trips.
+    lacks/*=>first_missing*/: AtomicU64,
 }
 
 impl Probes {
@@ -42,7 +43,7 @@ impl Probes {
         for candidate in self.candidates(&append, term_at) {
             let Append { vote, leader_commit, .. } = append;
             let empty = Append { vote, prev_log_id: Some(candidate), entries: Vec::new(), leader_commit };
-            // Boxed: each append would have room for it otherwise.
+            // Boxed, so that this rare path does not enlarge the future of every append.
             match Box::pin(send(empty)).await? {
                 AppendEntriesResponse::Conflict => self.note_missing(candidate),
                 AppendEntriesResponse::Success => {
@@ -68,19 +69,19 @@ impl Probes {
         self.lacks.fetch_min(entry.index, Ordering::Relaxed);
     }
 
-    /// Returns the entries of earlier terms that are worth asking about, newest first.
+    /// Returns the entries of earlier terms that are worth probing, newest first.
     fn candidates(&self, append: &Append, term_at: impl Fn(u64) -> Option<u64>) -> Vec<LogId> {
         let term = append.vote.leader_id.term;
         let earlier = &append.entries[..append.entries.partition_point(|entry| entry.log_id.leader_id.term < term)];
         let (Some(first), Some(last)) = (earlier.first(), earlier.last()) else { return Vec::new() };
-        let lacks = self.lacks.load(Ordering::Relaxed);
+        let first_missing = self.lacks.load(Ordering::Relaxed);
         let earlier_at = |index| term_at(index).filter(|of| *of < term).map(|term| log_id(LogPosition { term, index }));
 
-        let beyond = last.log_id.index + 1..lacks.min(first.log_id.index + PROBE_ENTRIES_MAX);
+        let beyond = last.log_id.index + 1..first_missing.min(first.log_id.index + PROBE_ENTRIES_MAX);
         let newest = beyond.clone().rev().find_map(earlier_at);
         let indexes = DISTANCES.into_iter().filter_map(|distance| newest?.index.checked_sub(distance));
         let is_large = command_bytes(earlier) > UNASKED_BYTES_MAX;
-        let own_last = Some(last.log_id).filter(|last| is_large && last.index < lacks);
+        let own_last = Some(last.log_id).filter(|last| is_large && last.index < first_missing);
         indexes.filter(|index| beyond.contains(index)).filter_map(earlier_at).chain(own_last).collect()
     }
 }
@@ -131,7 +132,7 @@ mod tests {
         let probes = Probes::new();
         assert_eq!(sent(&probes, (12, 20), 16 << 10, 20), (vec![(20, 0)], Some(20)));
         assert_eq!(sent(&probes, (12, 22), 16 << 10, 20), (vec![(20, 0), (20, 2)], Some(22)));
-        assert_eq!(sent(&probes, (12, 22), 100, 20), (vec![(12, 10)], Some(22)), "small ones are not asked about");
+        assert_eq!(sent(&probes, (12, 22), 100, 20), (vec![(12, 10)], Some(22)), "small entries are not probed");
         assert_eq!(sent(&probes, (20, 30), 16 << 10, 20), (vec![(20, 10)], Some(30)), "nor the leader's own");
     }
 
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_catches_up_is_not_asked_about_what_comes_later() {
+    fn does_not_probe_past_first_missing_entry() {
         let probes = Probes::new();
         assert_eq!(sent(&probes, (8, 20), 32 << 10, 2), (vec![(20, 0), (8, 12)], None));
         assert_eq!(sent(&probes, (0, 6), 32 << 10, 2), (vec![(7, 0), (6, 0), (0, 6)], Some(6)));

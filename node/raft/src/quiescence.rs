@@ -1,5 +1,5 @@
-//! Groups in which nothing happens sleep: one message between two nodes stands for the heartbeats of all of them.
-//! `cluster::quiescence` decides.
+//! Quiescence of idle groups: one message between two nodes replaces the heartbeats of all their idle groups.
+//! `cluster::quiescence` makes the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,19 +22,22 @@ use super::convert::position;
 use super::types::TypeConfig;
 use super::{RaftGroups, RaftReplica};
 
-/// How long a leader that has slept waits for a majority to answer it. Then it proposes all the same, and is refused.
+/// How long a leader that was quiescent waits for a majority to respond. After that the caller proposes anyway, and is
+/// rejected.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Looks at all replicas once in each `heartbeat`, for as long as the node runs.
+/// Checks all replicas once per `heartbeat`, for as long as the node runs.
 pub(super) async fn run(groups: RaftGroups, heartbeat: Duration) {
-    let mut looks = interval(heartbeat);
+    let mut checks = interval(heartbeat);
     loop {
-        looks.tick().await;
+        checks.tick().await;
         look(&groups, heartbeat / 2).await;
     }
 }
 
-async fn look(groups: &RaftGroups, timeout: Duration) {
+/// Requests that the followers of each idle group led by this node become or stay quiescent. A group is quiescent only
+/// if all agree.
+async fn look/*=>check_groups*/(groups: &RaftGroups, timeout: Duration) {
     let now = Instant::now().into_std();
     let level = |group: RaftReplica| {
         let role = group.role();
@@ -44,10 +47,10 @@ async fn look(groups: &RaftGroups, timeout: Duration) {
         groups.all().into_iter().filter(|group| group.inner.config.quiesces).filter_map(level).collect();
     let mut fit = join_all(quiet.iter().map(|(group, _)| may_sleep(groups, group, timeout))).await.into_iter();
     quiet.extract_if(.., |_| fit.next() != Some(true)).for_each(|(group, _)| group.stir());
-    let mut asks = BTreeMap::<NodeId, Vec<wire::QuietGroup>>::new();
+    let mut requests = BTreeMap::<NodeId, Vec<wire::QuietGroup>>::new();
     for (group, LogPosition { term, index }) in &quiet {
         for (to, node) in group.replicas().into_iter().filter(|(to, _)| *to != group.replica().0) {
-            asks.entry(node).or_default().push(wire::QuietGroup {
+            requests.entry(node).or_default().push(wire::QuietGroup {
                 group: group.id().0,
                 to,
                 term: *term,
@@ -55,7 +58,7 @@ async fn look(groups: &RaftGroups, timeout: Duration) {
             });
         }
     }
-    let answers = join_all(asks.into_iter().map(|(node, quiet)| ask(groups, node, quiet, timeout))).await;
+    let answers = join_all(requests.into_iter().map(|(node, quiet)| ask(groups, node, quiet, timeout))).await;
     let awake: BTreeSet<u64> = answers.into_iter().flatten().collect();
     for (group, end) in quiet {
         match awake.contains(&group.id().0) {
@@ -65,16 +68,18 @@ async fn look(groups: &RaftGroups, timeout: Duration) {
     }
 }
 
-/// Whether all followers can be asked, and the leader could send heartbeats: one whose lane is stuck is not vouched for.
-async fn may_sleep(groups: &RaftGroups, group: &RaftReplica, within: Duration) -> bool {
+/// Whether all followers are reachable and the leader's core task responds. A leader whose Raft thread is stuck could
+/// not send heartbeats, so it must not keep its followers quiescent.
+async fn may_sleep/*=>may_quiesce*/(groups: &RaftGroups, group: &RaftReplica, within: Duration) -> bool {
     let verdicts = groups.0.lane.verdicts();
     let is_up = |node: NodeId| node == groups.0.me || matches!(verdicts.borrow().get(&node), Some((_, Verdict::Up)));
     group.replicas().into_values().all(is_up)
         && matches!(timeout(within, group.inner.raft.with_raft_state(|_| ())).await, Ok(Ok(())))
 }
 
-/// Asks the followers on a node to sleep; returns the groups that do not. A node of a version without sleep refuses, and so all do.
-async fn ask(groups: &RaftGroups, node: NodeId, quiet: Vec<wire::QuietGroup>, timeout: Duration) -> Vec<u64> {
+/// Requests that the followers on `node` become quiescent, and returns the groups that decline. If the request fails,
+/// for example because the node's version lacks quiescence, all groups are returned.
+async fn ask/*=>request_quiescence*/(groups: &RaftGroups, node: NodeId, quiet: Vec<wire::QuietGroup>, timeout: Duration) -> Vec<u64> {
     let all = quiet.iter().map(|it| it.group).collect();
     let request =
         wire::RaftRequest { request: Some(Request::Quiesce(wire::Quiesce { groups: quiet })), ..Default::default() };
@@ -84,7 +89,7 @@ async fn ask(groups: &RaftGroups, node: NodeId, quiet: Vec<wire::QuietGroup>, ti
     }
 }
 
-/// Has the replicas here sleep that follow `from`, and have applied all that it has.
+/// Makes the listed replicas quiescent if they follow `from` and have applied its whole log. Returns the others.
 pub(super) fn serve(groups: &RaftGroups, from: NodeId, request: &wire::Quiesce) -> wire::Quiesced {
     let now = Instant::now().into_std();
     let mut awake = Vec::new();
@@ -100,26 +105,26 @@ pub(super) fn serve(groups: &RaftGroups, from: NodeId, request: &wire::Quiesce) 
 }
 
 impl RaftReplica {
-    /// At the leader, before it proposes: returns when a group that has slept takes proposals again. That needs a heartbeat's round
-    /// trip, at most 1 s.
+    /// Call this on the leader before proposing. If the group was quiescent, waits until it accepts proposals again,
+    /// which takes one heartbeat round trip and at most 1 s.
     pub async fn wake(&self) {
         self.stir();
         if !self.has_slept() {
             return;
         }
-        let mut figures = self.inner.raft.data_metrics();
-        // openraft takes proposals for twice as long after a majority has answered.
-        let lately = self.inner.config.election;
-        let answered = |figures: &openraft::metrics::RaftDataMetrics<TypeConfig>| {
-            let is_deposed = figures.replication.is_none();
-            is_deposed || figures.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < lately)
+        let mut metrics = self.inner.raft.data_metrics();
+        // openraft accepts proposals for twice this long after a majority has responded.
+        let recent = self.inner.config.election;
+        let answered = |metrics: &openraft::metrics::RaftDataMetrics<TypeConfig>| {
+            let is_deposed = metrics.replication.is_none();
+            is_deposed || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < recent)
         };
-        if answered(&figures.borrow_watched()) || self.voters().len() == 1 {
+        if answered(&metrics.borrow_watched()) || self.voters().len() == 1 {
             return;
         }
-        let heard = async {
+        let quorum_responded = async {
             let _ = self.inner.raft.trigger().heartbeat().await;
-            while !answered(&figures.borrow_watched()) && figures.changed().await.is_ok() {}
+            while !answered(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {}
         };
         let _ = timeout(WAKE_TIMEOUT, heard).await;
     }
@@ -133,13 +138,13 @@ impl RaftReplica {
             || self.voters().len() == 1
     }
 
-    /// Something happens in the group: its timers run.
-    pub(super) fn stir(&self) {
+    /// Records activity, which ends quiescence and restarts the replica's timers.
+    pub(super) fn stir/*=>mark_active*/(&self) {
         self.quiescence(Quiescence::stir);
     }
 
-    /// The refusal for a candidate, while this replica has its leader's word. openraft would grant the vote: it has had no
-    /// heartbeat for long.
+    /// Returns a rejection for a candidate if the leader recently confirmed quiescence. openraft would grant the vote,
+    /// because it has received no heartbeat for a long time.
     pub(super) fn withheld_vote(&self) -> Option<VoteResponse<TypeConfig>> {
         self.has_slept().then(|| {
             let vote = self.inner.raft.server_metrics().borrow_watched().vote;
@@ -147,14 +152,14 @@ impl RaftReplica {
         })
     }
 
-    /// Whether the group was asleep under its present leader, not long ago.
-    fn has_slept(&self) -> bool {
+    /// Whether the group is, or recently was, quiescent under its current leader.
+    fn has_slept/*=>was_recently_quiescent*/(&self) -> bool {
         let epoch = self.inner.leadership.borrow().epoch;
         self.inner.quiescence.lock().is_led(Instant::now().into_std(), epoch)
     }
 
     /// Whether this replica follows `leader`, and has applied all of its log, which ends at `end`.
-    fn rests_with(&self, leader: NodeId, end: LogPosition) -> bool {
+    fn rests_with/*=>can_quiesce_with*/(&self, leader: NodeId, end: LogPosition) -> bool {
         let now = self.inner.leadership.borrow().clone();
         let follows = (now.leader, now.epoch) == (Some(leader), Epoch(end.term)) && !self.waived();
         self.inner.config.quiesces && follows && self.last() == Some(end) && self.applied() == Some(end)
@@ -166,26 +171,26 @@ impl RaftReplica {
             return Role::Follower(leadership.epoch);
         }
         let level = {
-            let figures = self.inner.raft.data_metrics();
-            let figures = figures.borrow_watched();
-            let has_all = figures.replication.iter().flat_map(|all| all.values()).all(|it| *it == figures.last_log);
-            figures.last_log.filter(|last| has_all && figures.last_applied == Some(*last))
+            let metrics = self.inner.raft.data_metrics();
+            let metrics = metrics.borrow_watched();
+            let has_all = metrics.replication.iter().flat_map(|all| all.values()).all(|it| *it == metrics.last_log);
+            metrics.last_log.filter(|last| has_all && metrics.last_applied == Some(*last))
         };
         level.filter(|_| self.settled()).map_or(Role::Leader, |last| Role::Level(position(&last)))
     }
 
-    /// Changes what is known of the replica's sleep, and its timers with it.
+    /// Applies `change` to the quiescence state, and stops or restarts openraft's timers to match.
     fn quiescence<T>(&self, change: impl FnOnce(&mut Quiescence) -> T) -> T {
         let mut quiescence = self.inner.quiescence.lock();
-        let slept = quiescence.is_asleep();
+        let was_quiescent = quiescence.is_asleep();
         let result = change(&mut quiescence);
         if quiescence.is_asleep() && self.inner.stopped.is_cancelled() {
-            // Nobody would look at it again.
+            // A stopped replica is never checked again, so it would be counted as quiescent forever.
             quiescence.stir();
         }
-        if quiescence.is_asleep() != slept {
-            self.inner.raft.runtime_config().tick(slept);
-            self.inner.metrics.quiescent_groups.inc_by(if slept { -1 } else { 1 });
+        if quiescence.is_asleep() != was_quiescent {
+            self.inner.raft.runtime_config().tick(was_quiescent);
+            self.inner.metrics.quiescent_groups.inc_by(if was_quiescent { -1 } else { 1 });
         }
         result
     }

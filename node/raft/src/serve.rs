@@ -1,4 +1,4 @@
-//! What peers send on `Lane::Raft`.
+//! Serves peers' requests on `Lane::Raft`.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use super::{Manifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::Parts;
 use weft_storage::LogState;
 
-/// Serves one request. `Err` is a frame that no node of ours sends.
+/// Serves one request. Returns `Err` only for a frame that cannot be decoded.
 pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<Parts, String> {
     let request = wire::RaftRequest::decode(body).map_err(|error| format!("invalid raft frame: {error}"))?;
     groups.0.lane.opened().await;
@@ -40,7 +40,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
     if let Some(reason) = groups.forgetful(id) {
         return Err(format!("{id} must be rebuilt on this node: {reason}"));
     }
-    // Held until the answer: a replica stops once what it serves is done, and serves nothing new from then on.
+    // Hold the token until the response is ready, so that a stopping replica waits for this request.
     let _served = group.serves().ok_or_else(|| format!("{id} is stopping on this node"))?;
     let raft = &group.inner.raft;
     let text = |error: &dyn std::fmt::Display| error.to_string();
@@ -53,9 +53,9 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
                 has_what_it_acked(groups, &group, term, acked)?;
             }
             let applied = group.applied();
-            let told = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
-            agrees(groups, &group, applied, term, told)?;
-            // A follower sends its entries to nobody.
+            let leader_ids = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
+            agrees(groups, &group, applied, term, leader_ids)?;
+            // A follower does not replicate its entries, so applied ones can leave the cache.
             if let Some(applied) = applied {
                 group.inner.log.release(applied.index);
             }
@@ -68,8 +68,9 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         }
         Request::Vote(vote) => {
             let mut vote = convert::vote_request_from_wire(vote).map_err(|e| text(&e))?;
-            // Who tells others that it has no leader must not refuse them for a lease. It may have one of a leader that it cannot name,
-            // and so never sees die: one that has become a voter by entries that are not here yet.
+            // A replica that reports having no leader must not reject candidates because of a lease. It may hold a
+            // lease of a leader that it cannot identify, and so never sees die: one that became a voter in entries that
+            // have not arrived here yet.
             vote.leadership_transfer |= group.is_leaderless();
             let response = match group.withheld_vote().filter(|_| !vote.leadership_transfer) {
                 Some(refusal) => refusal,
@@ -100,11 +101,11 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
                 return Err("a snapshot is being received already".into());
             }
             let _receiving = Receiving(&group);
-            // Boxed: each append would have room for it otherwise.
+            // Boxed, so that this rare path does not enlarge the future of every append.
             let response = Box::pin(install(groups, &group, from, snapshot)).await.map_err(|e| text(&e))?;
             Ok(Response::Snapshot(response))
         }
-        Request::Quiesce(_) => unreachable!("it is of no single group, and was answered above"),
+        Request::Quiesce(_) => unreachable!("quiesce requests were handled above"),
     }
 }
 
@@ -125,14 +126,15 @@ fn check_disk_space(groups: &RaftGroups, group: &RaftReplica, append: &Append) -
     Ok(())
 }
 
-/// A replica whose log ends before what it has acknowledged to its present leader has lost entries that count as stored. It
-/// is fenced, and comes back under a new id: what is missing here must not count twice, and its votes may be lost, too.
+/// Checks that the log still has the entries that this replica acknowledged to its current leader. If not, it has lost
+/// entries that count as stored. It is then fenced and rebuilt under a new ID, because its acknowledgements must not
+/// count twice and its votes may be lost too.
 ///
-/// Not so towards a leader whose term is over: the next one may have cut what was not committed.
+/// The check is skipped for a leader of an earlier term, because a later leader may have truncated uncommitted entries.
 ///
 /// # Errors
-/// It is so.
-fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked: u64) -> Result<(), String> {
+/// Fails if acknowledged entries are missing.
+fn has_what_it_acked/*=>check_acked_entries*/(groups: &RaftGroups, group: &RaftReplica, term: u64, acked: u64) -> Result<(), String> {
     let id = group.id();
     let log = group.inner.log.state();
     let last = log.last.map(|last| last.index);
@@ -146,28 +148,29 @@ fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked:
     Err(format!("{id} is missing entries on this node: {reason}"))
 }
 
-/// Checks the entries `told`, in log order, of the leader of term `epoch` against what is committed on this replica.
+/// Checks `leader_ids`, the log IDs sent by the leader of term `epoch` in log order, against this replica's committed
+/// entries.
 ///
-/// A leader that contradicts them was elected by replicas that forgot what they had acknowledged. The two logs cannot be merged, so
-/// this replica is fenced, which the cluster's status reports, and rebuilt from the leader.
+/// A leader that contradicts them was elected by replicas that lost acknowledged entries. The two logs cannot be
+/// merged, so this replica is fenced, which the cluster's status reports, and rebuilt from the leader.
 ///
 /// # Errors
 /// Fails if the leader contradicts this replica.
-fn agrees<'a>(
+fn agrees/*=>check_leader_consistency*/<'a>(
     groups: &RaftGroups,
     group: &RaftReplica,
     applied: Option<LogPosition>,
     epoch: u64,
-    told: impl Iterator<Item = &'a LogId>,
+    leader_ids: impl Iterator<Item = &'a LogId>,
 ) -> Result<(), String> {
     let log = &group.inner.log;
     let LogState { committed, vote, .. } = log.state();
     let Some(committed) = committed.max(applied) else { return Ok(()) };
     if vote.is_some_and(|vote| vote.term > epoch) {
-        // It has been replaced and does not know it yet: it is told by the answer.
+        // The leader is stale, and will learn that from the response.
         return Ok(());
     }
-    for at in told.map(convert::position).take_while(|at| at.index <= committed.index) {
+    for at in leader_ids.map(convert::position).take_while(|at| at.index <= committed.index) {
         let here = log.term_at(at.index);
         if at.term > committed.term || here.is_some_and(|term| term != at.term) {
             let id = group.id();
@@ -184,16 +187,16 @@ fn agrees<'a>(
     Ok(())
 }
 
-/// Takes a leadership that is handed over. openraft waits for a flush of the leader's last entry under the leader's
-/// vote, and after a start knows of none until an append comes, however long the entry has been on the disk. A leader
-/// that hands over sends no heartbeat, so one is made of what its request says: its vote, and where its log ends.
-async fn inherit(
+/// Handles a leadership transfer request. openraft waits until the leader's last entry is flushed under the leader's
+/// vote, and after a restart it knows of no flush until an append arrives, even if the entry is on disk. A transferring
+/// leader sends no heartbeat, so one is synthesized from the vote and last log ID in its request.
+async fn inherit/*=>accept_transfer*/(
     group: &RaftReplica,
     transfer: TransferLeaderRequest<TypeConfig>,
 ) -> Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
     let raft = &group.inner.raft;
     let last = transfer.last_log_id();
-    // What is not here yet comes as an append.
+    // If entries are still missing, the append that delivers them has the same effect.
     if *transfer.to_node_id() == group.replica().0 && group.last() >= last.map(convert::position) {
         let vote = *transfer.from_leader();
         let heartbeat =
@@ -207,8 +210,8 @@ async fn inherit(
     raft.handle_transfer_leader(transfer).await
 }
 
-/// Another snapshot is welcome when it drops.
-struct Receiving<'a>(&'a RaftReplica);
+/// Clears the replica's `receiving` flag when dropped, which admits the next snapshot.
+struct Receiving/*=>ReceivingGuard*/<'a>(&'a RaftReplica);
 
 impl Drop for Receiving<'_> {
     fn drop(&mut self) {
@@ -216,9 +219,9 @@ impl Drop for Receiving<'_> {
     }
 }
 
-/// Receives a snapshot whole, which may fail and be tried again, and then gives it to openraft, which could not go
-/// on after a failure. Votes and appends come and go meanwhile; openraft decides by what they left, and what it
-/// refuses has changed nothing.
+/// Receives a snapshot completely before passing it to openraft, because a transfer can fail and be retried, whereas an
+/// error inside openraft stops the replica. Votes and appends continue meanwhile. openraft decides on the state at the
+/// end of the transfer, and a snapshot that it rejects has changed nothing.
 async fn install(
     groups: &RaftGroups,
     group: &RaftReplica,

@@ -1,31 +1,31 @@
-//! What tests outside of this crate do to a replica.
+//! Hooks for tests in other crates.
 
 use tokio::sync::RwLockReadGuard;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::RaftReplica;
 
-/// Stands for a proposal that is under way until it drops.
+/// Simulates a proposal that is in flight until the guard is dropped.
 pub async fn propose_slowly(group: &RaftReplica) -> RwLockReadGuard<'_, ()> {
     group.inner.gate.read().await
 }
 
-/// Whether a hand-over lets no more proposals begin.
+/// Whether a leadership transfer is blocking new proposals.
 pub fn is_gate_closed(group: &RaftReplica) -> bool {
     group.inner.gate.try_read().is_err()
 }
 
-/// A proposal that has no end.
-pub async fn propose_for_good(group: &RaftReplica) {
+/// Simulates a proposal that never finishes.
+pub async fn propose_for_good/*=>propose_forever*/(group: &RaftReplica) {
     group.through_gate(std::pin::pin!(std::future::pending())).await
 }
 
-/// The replica's disk is full from now on, as far as the group can tell.
+/// Marks the replica as paused on a full disk.
 pub fn fill_disk(group: &RaftReplica) {
     group.inner.machine.paused().send_replace(true);
 }
 
-/// Stands for a peer's request that is being served until it drops; none once the replica stops.
+/// Simulates a peer request that is in progress until the token is dropped. Returns `None` if the replica is stopping.
 pub fn serve_slowly(group: &RaftReplica) -> Option<TaskTrackerToken> {
     group.serves()
 }
@@ -35,13 +35,13 @@ pub fn without_heartbeats(group: &RaftReplica) {
     group.inner.raft.runtime_config().heartbeat(false);
 }
 
-/// Whether the replica's core answers.
+/// Whether the replica's core task responds.
 pub async fn answers(group: &RaftReplica) -> bool {
     group.inner.raft.is_initialized().await.is_ok()
 }
 
-/// Ends the replica's core, as a fault of its own would.
+/// Stops the replica's core task, as an internal failure would.
 pub async fn fail(group: &RaftReplica) {
-    // One that has ended already is what is asked for.
+    // An error means that the task has already stopped.
     let _ = group.inner.raft.shutdown().await;
 }

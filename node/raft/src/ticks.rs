@@ -1,21 +1,22 @@
-//! When openraft's timers fire: the ticks of all groups together, so that a node that does nothing wakes up 10 times a second for
-//! them and not 180 times, and the heartbeats that a tick sends share their datagrams.
+//! Aligns the ticks of all groups' openraft timers, so that an idle node wakes 10 times per second for them rather than
+//! 180 times, and so that the heartbeats of one tick share datagrams.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 use weft_host::instants::{SHARED_EVERY, shared};
 
-/// Ticks of shards fall on multiples of this. Such a tick, a fifth of its heartbeat of 2 s, comes that often then; its election
-/// timeout leaves room for it.
+/// Shard ticks are rounded up to multiples of this. Nominally they come every 400 ms, a fifth of the 2 s heartbeat, and
+/// the election timeout allows for the difference.
 const EVERY: Duration = Duration::from_millis(500);
-/// Shorter waits end sooner: the registry's ticks, whose elections are quick, and what is left of a tick after one that was late.
+/// Shorter waits are rounded to the finer `SHARED_EVERY`. They are the registry's ticks, whose elections are fast, and
+/// the remainder of an interval after a late tick.
 const LONG: Duration = Duration::from_millis(300);
-/// This is no tick.
+/// Shorter waits are not ticks, and are not rounded.
 const SHORT: Duration = Duration::from_millis(1);
 
-/// Sleeps for `wait`, or until the next common tick after it. Never shorter: openraft would tick again at once for the
-/// instant that it waits for, until that has come.
+/// Sleeps for `wait`, rounded up to the next shared tick. It must never wake early, because openraft would then tick in
+/// a busy loop until its deadline.
 pub(super) fn sleep(wait: Duration) -> Sleep {
     let at = Instant::now() + wait;
     let every = if wait < LONG { SHARED_EVERY } else { EVERY };
@@ -40,6 +41,6 @@ mod tests {
             assert!(end >= before + wait && end < Instant::now() + wait + every, "{wait:?}");
             assert_eq!(shared(end, every), end, "{wait:?}");
         }
-        assert!(sleep(Duration::from_micros(1)).deadline() < Instant::now() + SHORT, "this is no tick");
+        assert!(sleep(Duration::from_micros(1)).deadline() < Instant::now() + SHORT, "a very short wait is not rounded");
     }
 }

@@ -1,9 +1,12 @@
-//! Handing a leadership over.
+//! Leadership transfer.
 //!
-//! The leader leads on until its successor is elected, and proposes nothing meanwhile: what was proposed before is committed and
-//! answered first, what comes later waits at the gate. It is for the successor then, or for the old leader, if the successor does not
-//! take over. openraft's own transfer is not used: a leader that has begun one proposes nothing for the rest of its term,
-//! and can neither take it back nor stand for election, so that a successor that dies costs the time of Raft's own election.
+//! The leader keeps its role until the successor is elected, but proposes nothing meanwhile. Earlier proposals are
+//! committed and answered first, and later ones wait at the gate. They then go to the successor, or to the old leader
+//! if the transfer fails.
+//!
+//! openraft's own transfer is not used, because a leader that has started one proposes nothing for the rest of its term
+//! and can neither cancel it nor campaign. If the successor died, the group would be unavailable for a full election
+//! timeout.
 
 use std::time::Duration;
 
@@ -18,19 +21,20 @@ use super::network::Client;
 use super::types::LogId;
 use super::{ProposeError, RaftReplica};
 
-/// How long a successor may take to answer before anything waits for it.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long proposals wait for a hand-over. A successor that is known to be silent or dead ends it at once.
+/// The timeout for the check that the successor is following, which runs before proposals are blocked.
+const ANSWER_TIMEOUT/*=>FOLLOW_CHECK_TIMEOUT*/: Duration = Duration::from_secs(1);
+/// The maximum time that a transfer blocks proposals. It ends immediately if the successor becomes suspect or dead.
 const GATE_TIMEOUT: Duration = Duration::from_millis(1_800);
-/// How long the successor may take to show that it leads, once the old leader has been deposed.
-const SHOW_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a message from the new leader after the old one is deposed.
+const SHOW_TIMEOUT/*=>NEW_LEADER_TIMEOUT*/: Duration = Duration::from_secs(1);
 
 impl RaftReplica {
-    /// Hands leadership to a node that holds a voter, and waits until it leads. If it does not take over, or nobody waits
-    /// here any more, this replica leads on, in the same epoch.
+    /// Transfers leadership to the voter on node `to`, and waits until it leads. If the successor does not start an
+    /// election, or this future is dropped before it does, this replica remains the leader in the same epoch.
     ///
     /// # Errors
-    /// `NotLeader`: this node does not lead, or `to` holds no voter. `Unknown`: it did not take over in time.
+    /// `NotLeader` if this node is not the leader, if `to` has no voter, or if a third node won the election. `Unknown`
+    /// if the successor did not take over before the timeout.
     pub async fn transfer(&self, to: NodeId) -> Result<Epoch, ProposeError> {
         let mut leadership = self.leadership();
         let before = leadership.borrow_and_update().clone();
@@ -49,8 +53,8 @@ impl RaftReplica {
             () = successor.lost() => return Err(ProposeError::Unknown),
         };
         deposed.unwrap_or(Err(ProposeError::Unknown))?;
-        let shown = leadership.wait_for(|now| now.epoch > before.epoch && now.leader.is_some());
-        match timeout(SHOW_TIMEOUT, shown).await {
+        let new_leader = leadership.wait_for(|now| now.epoch > before.epoch && now.leader.is_some());
+        match timeout(SHOW_TIMEOUT, new_leader).await {
             Ok(Ok(now)) if now.leader == Some(to) => Ok(now.epoch),
             Ok(Ok(now)) => Err(ProposeError::NotLeader(now.leader)),
             Ok(Err(_)) => Err(ProposeError::Stopped("the replica has stopped".into())),
@@ -58,20 +62,21 @@ impl RaftReplica {
         }
     }
 
-    /// Asks a successor whether it follows this leader, by a heartbeat that says nothing new.
-    async fn answers(&self, successor: &mut Client) -> Result<(), ProposeError> {
+    /// Checks that the successor follows this leader, by sending it an empty heartbeat.
+    async fn answers/*=>check_following*/(&self, successor: &mut Client) -> Result<(), ProposeError> {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match timeout(ANSWER_TIMEOUT, successor.append_entries(heartbeat, RPCOption::new(ANSWER_TIMEOUT))).await {
             Ok(Ok(AppendEntriesResponse::Success)) => Ok(()),
             answer => {
-                tracing::debug!(group = %self.inner.id, ?answer, "a successor does not follow");
+                tracing::debug!(group = %self.inner.id, ?answer, "the transfer target is not following this leader");
                 Err(ProposeError::Unknown)
             }
         }
     }
 
-    /// Closes the gate until the successor's election has ended this replica's leadership.
+    /// Blocks proposals, waits until the successor has the whole log, and has it campaign. Returns when a higher term
+    /// is seen.
     async fn depose(&self, successor: &Client, replica: u64, epoch: Epoch) -> Result<(), ProposeError> {
         let _closed = self.inner.gate.write().await;
         let end = self.inner.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied())).await;
@@ -82,7 +87,7 @@ impl RaftReplica {
         self.until_matched(replica, last).await;
         let request = TransferLeaderRequest::new(vote, replica, last);
         if let Err(error) = successor.transfer(&request, GATE_TIMEOUT).await {
-            tracing::debug!(group = %self.inner.id, %error, "a successor does not stand for election");
+            tracing::debug!(group = %self.inner.id, %error, "the transfer target did not start an election");
             return Err(ProposeError::Unknown);
         }
         // An error means that the group has stopped.
@@ -90,15 +95,15 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// At the leader: waits until a replica is known to have all up to `last`.
+    /// On the leader, waits until a replica is known to have all entries up to `last`.
     async fn until_matched(&self, replica: u64, last: Option<LogId>) {
-        let mut figures = self.inner.raft.data_metrics();
+        let mut metrics = self.inner.raft.data_metrics();
         loop {
             let matched = {
-                let figures = figures.borrow_watched();
-                figures.replication.as_ref().and_then(|map| map.get(&replica).copied()).flatten()
+                let metrics = metrics.borrow_watched();
+                metrics.replication.as_ref().and_then(|map| map.get(&replica).copied()).flatten()
             };
-            if matched >= last || figures.changed().await.is_err() {
+            if matched >= last || metrics.changed().await.is_err() {
                 return;
             }
         }

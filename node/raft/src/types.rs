@@ -42,15 +42,14 @@ pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type Committed = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
 pub(super) type Raft = openraft::Raft<TypeConfig, super::machine::Machine>;
 
-/// Where a replica lives.
+/// The location of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReplicaAddress {
-    /// The node.
     pub(super) node: NodeId,
 }
 
-/// A proposed command as the log and the wire hold it: an encoded `EntryPayload { command }`. So its bytes are
-/// copied once, when it is proposed, and never again.
+/// A proposed command in the format of the log and the wire: an encoded `EntryPayload { command }`. Its bytes are
+/// therefore copied only once, when it is proposed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Command(Bytes);
 
@@ -58,21 +57,21 @@ pub struct Command(Bytes);
 const COMMAND_KEY: u8 = 0x0a;
 
 impl Command {
-    /// A state machine's command, encoded in its place.
+    /// Encodes a state machine's command directly into the payload.
     pub fn of(command: &impl Message) -> Command {
         let mut encoded = Command::head(command.encoded_len());
         command.encode_raw(&mut encoded);
         Command(encoded.into())
     }
 
-    /// Wraps one that is encoded already.
+    /// Wraps an already encoded command.
     pub(super) fn wrap(body: &[u8]) -> Command {
         let mut encoded = Command::head(body.len());
         encoded.extend_from_slice(body);
         Command(encoded.into())
     }
 
-    /// What goes before a command of so many bytes, with room for that.
+    /// Returns a buffer with the field key and length of a command of `bytes` bytes, and capacity for the command.
     fn head(bytes: usize) -> Vec<u8> {
         let mut encoded = Vec::with_capacity(1 + prost::length_delimiter_len(bytes) + bytes);
         encoded.push(COMMAND_KEY);
@@ -80,12 +79,12 @@ impl Command {
         encoded
     }
 
-    /// Bytes that it takes in the log.
+    /// The command's size in the log.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    /// Takes an encoded payload if it is a command, whole and nothing more.
+    /// Returns the command if `encoded` is exactly one complete command field.
     pub(super) fn parse(encoded: &Bytes) -> Option<Command> {
         let command = Command(encoded.clone());
         command.split().map(|_| command)
@@ -98,7 +97,7 @@ impl Command {
 
     /// The state machine's command.
     pub(super) fn body(&self) -> Bytes {
-        self.split().expect("checked when it was made")
+        self.split().expect("validated on construction")
     }
 
     fn split(&self) -> Option<Bytes> {
@@ -123,21 +122,21 @@ impl fmt::Display for Command {
     }
 }
 
-/// What the state machine answered; taken once. The lock only makes it shareable, as openraft wants it.
+/// The state machine's result, which is taken once. The lock exists only because openraft requires `Sync`.
 pub(super) struct Response(Mutex<Option<Made>>);
 
 impl Response {
-    /// The answer to a command.
+    /// The result of a command.
     pub(super) fn new(applied: Made) -> Response {
         Response(Mutex::new(Some(applied)))
     }
 
-    /// The answer to a blank or membership entry.
+    /// The result of a blank or membership entry.
     pub(super) fn none() -> Response {
         Response(Mutex::new(None))
     }
 
-    /// The answer, if there is one of this type.
+    /// Returns the result, if there is one of type `A`.
     pub(super) fn take<A: 'static>(self) -> Option<A> {
         self.0.into_inner().and_then(|made| made.downcast::<A>().ok()).map(|applied| *applied)
     }
@@ -153,7 +152,7 @@ pub(super) fn command_bytes(entries: &[Entry]) -> usize {
 }
 
 thread_local! { static RNG: RefCell<Option<SmallRng>> = const { RefCell::new(None) }; }
-/// For threads that no node has seeded: production's other workers.
+/// The seed for threads that `seed` was not called on, such as other worker threads in production.
 static SEED: AtomicU64 = AtomicU64::new(0x9e37_79b9_7f4a_7c15);
 
 /// Seeds the random numbers of this thread from the host. In simulation all nodes run on one thread and the host's entropy
@@ -191,7 +190,7 @@ impl AsyncRuntime for NodeRuntime {
     fn sleep(duration: Duration) -> Self::Sleep {
         TokioRuntime::sleep(duration)
     }
-    /// Openraft sleeps until an instant for ticks, and for a microsecond in which it gathers what the storage reports.
+    /// openraft uses this for ticks, and for a pause of one microsecond in which it batches the storage's completions.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         ticks::sleep(deadline - <Self::Instant as openraft::Instant>::now())
     }

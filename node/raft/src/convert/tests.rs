@@ -1,4 +1,4 @@
-//! What openraft says, on the wire and back.
+//! Round trips of openraft's messages through the wire format.
 
 use super::*;
 
@@ -11,8 +11,8 @@ fn vote() -> Vote {
 }
 
 fn joint() -> Membership {
-    let places = (1..=4).map(|id| (id, ReplicaAddress { node: NodeId(id * 100) })).collect::<BTreeMap<_, _>>();
-    Membership::new(vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])], places).unwrap()
+    let addresses = (1..=4).map(|id| (id, ReplicaAddress { node: NodeId(id * 100) })).collect::<BTreeMap<_, _>>();
+    Membership::new(vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])], addresses).unwrap()
 }
 
 fn request() -> AppendEntriesRequest<TypeConfig> {
@@ -41,7 +41,7 @@ fn concat(parts: &Parts) -> Bytes {
 }
 
 #[test]
-fn an_append_request_comes_back_and_its_hand_made_frame_is_plain_protobuf() {
+fn append_request_round_trips_and_matches_prost_encoding() {
     let sent = request();
     let parts = append_to_parts(&envelope(None), &sent);
     assert!(parts.len() > 1, "the large payload is a part of its own");
@@ -75,13 +75,13 @@ fn gaps_and_missing_fields_are_refused() {
     append.vote = None;
     assert!(append_from_wire(append.clone()).is_err());
     assert!(payload_from_bytes(&Bytes::from_static(&[0xff, 0xff])).is_err());
-    let no_place =
+    let no_address =
         wire::Membership { configs: vec![wire::VoterSet { replica_ids: vec![1] }], replicas: BTreeMap::new() };
-    assert!(membership_from_wire(&no_place).is_err());
+    assert!(membership_from_wire(&no_address).is_err());
 }
 
 #[test]
-fn journal_entries_come_back() {
+fn journal_entries_round_trip() {
     for entry in request().entries {
         let stored = entry_to_log(&entry);
         assert_eq!(entry_from_log(&stored).unwrap(), entry);
@@ -94,7 +94,7 @@ fn journal_entries_come_back() {
 }
 
 #[test]
-fn responses_votes_and_metadata_come_back() {
+fn responses_votes_and_metadata_round_trip() {
     let responses = [
         AppendEntriesResponse::Success,
         AppendEntriesResponse::PartialSuccess(Some(at(1, 2))),
@@ -105,13 +105,13 @@ fn responses_votes_and_metadata_come_back() {
     for response in responses {
         assert_eq!(appended_from_wire(appended_to_wire(&response)).unwrap(), response);
     }
-    let mut ask = VoteRequest::new(vote(), Some(at(3, 4)));
-    ask.leadership_transfer = true;
-    assert_eq!(vote_request_from_wire(vote_request_to_wire(&ask)).unwrap(), ask);
+    let mut vote_request = VoteRequest::new(vote(), Some(at(3, 4)));
+    vote_request.leadership_transfer = true;
+    assert_eq!(vote_request_from_wire(vote_request_to_wire(&vote_request)).unwrap(), vote_request);
     let answer = VoteResponse::new(vote(), None, true);
     assert_eq!(voted_from_wire(voted_to_wire(&answer)).unwrap(), answer);
-    let hand_over = TransferLeaderRequest::new(vote(), 2, Some(at(7, 9)));
-    assert_eq!(transfer_from_wire(transfer_to_wire(&hand_over)).unwrap(), hand_over);
+    let transfer = TransferLeaderRequest::new(vote(), 2, Some(at(7, 9)));
+    assert_eq!(transfer_from_wire(transfer_to_wire(&transfer)).unwrap(), transfer);
     let meta =
         SnapshotMeta { last_log_id: Some(at(5, 6)), last_membership: StoredMembership::new(Some(at(4, 4)), joint()) };
     assert_eq!(meta_from_wire(meta_to_wire(&meta)).unwrap(), meta);
@@ -119,7 +119,7 @@ fn responses_votes_and_metadata_come_back() {
     assert_eq!(stored_from_bytes(&stored_to_bytes(&meta.last_membership)).unwrap(), meta.last_membership);
 }
 
-/// What the journal holds of each entry, and what goes to the followers.
+/// Golden bytes of entries in the journal and of appends on the wire.
 #[test]
 fn entries_and_requests_do_not_change() {
     let payloads: Vec<Bytes> = request().entries.iter().map(|entry| payload_to_bytes(&entry.payload)).collect();
