@@ -1,24 +1,25 @@
-//! Which consumer gets the next event.
+//! Chooses the consumer for each event, and tracks credit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CREDIT_MAX, ConsumerId, Delivery, Effect};
 use crate::rng::SeededRng;
 
-/// The consumers of a group here: what they may still get, and what they get now.
+/// A group's consumers on this shard, with their credit and their unsent deliveries.
 ///
-/// An event goes to whoever has the fewest unsettled, so that a slow consumer gets less; of those, to the one that has
-/// waited longest for its turn, so that consumers with nothing to do take turns.
+/// An event goes to the consumer with the fewest unsettled events, so that a slow consumer gets fewer. Ties go to the
+/// one that has waited longest, so that idle consumers take turns.
 #[derive(Debug)]
 pub(super) struct Consumers {
     all: BTreeMap<ConsumerId, Consumer>,
-    /// Those with free credit and room, by unsettled events and turn: the first is next.
-    line: BTreeSet<(u64, u64, ConsumerId)>,
-    /// Events that all together may be given now.
+    /// The consumers with both event and byte credit, ordered by unsettled events and turn. The first gets the next
+    /// event.
+    line/*=>eligible*/: BTreeSet<(u64, u64, ConsumerId)>,
+    /// The total event credit of the eligible consumers.
     free: u64,
-    /// Those with something in their outbox, in the order they got it.
+    /// The consumers with a non-empty outbox, in the order of their first delivery.
     due: Vec<ConsumerId>,
-    /// The turn of who is given an event last.
+    /// The turn number of the latest delivery.
     turn: u64,
     rng: SeededRng,
 }
@@ -26,35 +27,35 @@ pub(super) struct Consumers {
 #[derive(Debug, Default)]
 struct Consumer {
     credit: u64,
-    /// Bytes that it may still get; below 0 by the last event.
-    room: i64,
-    /// Given to it, and neither acked nor nacked. What it let expire counts on.
+    /// Remaining credit in bytes. Negative if the last event overdrew it.
+    room/*=>byte_credit*/: i64,
+    /// Deliveries that were neither acked nor nacked. Includes those that missed their deadline.
     unanswered: u64,
-    /// Given to it, and their credit has not come back.
+    /// Deliveries whose credit the consumer has not replenished.
     uncredited: u64,
     turn: u64,
     outbox: Vec<Delivery>,
 }
 
 impl Consumer {
-    /// Events that it has not settled. An ack and the credit of the same event may come in any order, and a client may
-    /// do without either: whoever says more is believed.
+    /// Estimates the events that the consumer is still processing. An event's ack and its credit may arrive in any
+    /// order, and a client may omit either, so the lower count is used.
     fn unsettled(&self) -> u64 {
         self.unanswered.min(self.uncredited)
     }
 
-    /// Events that it may be given now.
+    /// Returns the number of events that the consumer can be sent.
     fn free(&self) -> u64 {
         if self.room > 0 { self.credit } else { 0 }
     }
 }
 
-/// Turns of those that were given something begin here. Newcomers draw theirs below: they come first, and not in the
-/// same order on all shards.
+/// The first turn number for deliveries. New consumers draw a random turn below it, so they are served first, and in a
+/// different order on each shard.
 const FIRST_TURN: u64 = 1 << 32;
 
 impl Consumers {
-    /// `seed`: for the order of newcomers.
+    /// `seed` determines the order of new consumers.
     pub(super) fn new(seed: u64) -> Consumers {
         let all = BTreeMap::new();
         let line = BTreeSet::new();
@@ -62,9 +63,9 @@ impl Consumers {
         Consumers { all, line, free: 0, due, turn: FIRST_TURN, rng: SeededRng::new(seed) }
     }
 
-    pub(super) fn add(&mut self, id: ConsumerId, credit: u64, room: i64) {
+    pub(super) fn add(&mut self, id: ConsumerId, credit: u64, byte_credit: i64) {
         let turn = self.rng.below(FIRST_TURN);
-        self.all.insert(id, Consumer { turn, room, ..Consumer::default() });
+        self.all.insert(id, Consumer { turn, room: byte_credit, ..Consumer::default() });
         self.grant(id, credit);
     }
 
@@ -76,7 +77,7 @@ impl Consumers {
         }
     }
 
-    /// Adds to a consumer's credit; of no effect if it is not there.
+    /// Adds event credit. Ignores an unknown consumer.
     pub(super) fn grant(&mut self, id: ConsumerId, events: u64) {
         self.change(id, |consumer| {
             consumer.credit = consumer.credit.saturating_add(events).min(CREDIT_MAX);
@@ -84,26 +85,27 @@ impl Consumers {
         });
     }
 
-    /// Adds to a consumer's room; of no effect if it is not there.
-    pub(super) fn make_room(&mut self, id: ConsumerId, bytes: u64) {
+    /// Adds byte credit. Ignores an unknown consumer.
+    pub(super) fn make_room/*=>grant_bytes*/(&mut self, id: ConsumerId, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.change(id, |consumer| consumer.room = consumer.room.saturating_add(bytes));
     }
 
-    /// A consumer has acked or nacked so many of what it was given.
+    /// Records that a consumer has acked or nacked this many deliveries.
     pub(super) fn answered(&mut self, id: ConsumerId, events: u64) {
         self.change(id, |consumer| {
-            assert!(consumer.unanswered >= events, "only what was given out is answered");
+            assert!(consumer.unanswered >= events, "only delivered events are settled");
             consumer.unanswered -= events;
         });
     }
 
-    /// Events that all together may be given now.
+    /// Returns the number of events that can be sent to all consumers together.
     pub(super) fn free(&self) -> u64 {
         self.free
     }
 
-    /// The next in line; the preferred one instead if it has credit and room, and nobody in line has less to do.
+    /// Returns `preferred` if it is eligible and no eligible consumer has fewer unsettled events, and otherwise the
+    /// first eligible one.
     pub(super) fn choose(&self, preferred: Option<ConsumerId>) -> Option<ConsumerId> {
         let (fewest, _, next) = *self.line.first()?;
         let ready = |id: &ConsumerId| {
@@ -112,8 +114,8 @@ impl Consumers {
         preferred.filter(ready).or(Some(next))
     }
 
-    /// Gives an event of so many bytes to a consumer that `choose` chose.
-    pub(super) fn give(&mut self, id: ConsumerId, delivery: Delivery, bytes: u32) {
+    /// Queues a delivery for the consumer that `choose` returned, and charges its credit.
+    pub(super) fn give/*=>assign*/(&mut self, id: ConsumerId, delivery: Delivery, bytes: u32) {
         self.turn += 1;
         let turn = self.turn;
         let mut first = false;
@@ -131,17 +133,17 @@ impl Consumers {
         }
     }
 
-    /// Sends off what was given.
+    /// Emits the queued deliveries, in one effect per consumer.
     pub(super) fn flush(&mut self, effects: &mut Vec<Effect>) {
         for id in self.due.drain(..) {
             let consumer = self.all.get_mut(&id).expect("`remove` takes it from the list");
             let deliveries = std::mem::take(&mut consumer.outbox);
-            assert!(!deliveries.is_empty(), "who is due was given something");
+            assert!(!deliveries.is_empty(), "a due consumer has deliveries");
             effects.push(Effect::Deliver { consumer: id, deliveries });
         }
     }
 
-    /// Changes a consumer, if it is there, and its place in the line.
+    /// Modifies a consumer, if it exists, and keeps `eligible` and `free` consistent.
     fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer)) {
         let Some(consumer) = self.all.get_mut(&id) else { return };
         self.line.remove(&(consumer.unsettled(), consumer.turn, id));

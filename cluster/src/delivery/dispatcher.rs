@@ -1,4 +1,4 @@
-//! The dispatcher: takes in what consumers and the log do, and says what is given out.
+//! The dispatcher: turns consumer actions and commits into deliveries and proposals.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -23,23 +23,24 @@ pub struct Dispatcher {
     /// The consumers that isolate suspects.
     isolating: BTreeSet<ConsumerId>,
     timers: Timers,
-    /// To be given out again: before anything new.
-    again: VecDeque<Place>,
-    /// To be given out, with the consumer that had the one before of its key.
+    /// Events to redeliver. They take priority over `ready`.
+    again/*=>redeliveries*/: VecDeque<Place>,
+    /// Events to deliver, each with the consumer that had the previous event of its key.
     ready: VecDeque<(Place, Option<ConsumerId>)>,
-    /// Ready, in partitions of which as much is out as may be.
+    /// Ready events of partitions that have reached `max_in_flight`.
     held_back: BTreeMap<u32, VecDeque<(Place, Option<ConsumerId>)>>,
 }
 
 impl Dispatcher {
-    /// A dispatcher with no partitions and no consumers. `seed`: for the jitter of backoffs and the turns of newcomers.
+    /// Creates a dispatcher without partitions or consumers. `seed` determines backoff jitter and the order of new
+    /// consumers.
     pub fn new(epoch: Epoch, config: Config, seed: u64) -> Dispatcher {
         let config = Config { lookahead_events: config.lookahead_events.max(1), ..config };
         Dispatcher {
             config,
             epoch,
             windows: BTreeMap::new(),
-            // The timers have the seed itself.
+            // A different seed from that of the timers.
             consumers: Consumers::new(!seed),
             isolating: BTreeSet::new(),
             timers: Timers::new(seed),
@@ -49,7 +50,7 @@ impl Dispatcher {
         }
     }
 
-    /// Takes one input; what is to be done is added to `effects`. `now` never goes back.
+    /// Processes one input and appends the resulting actions to `effects`. `now` must never decrease.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Open { partition, dispatch, cursor, failed } => {
@@ -69,9 +70,9 @@ impl Dispatcher {
             Input::Close { partition } => self.close(partition),
             Input::Missing { partition, offset } => self.missing((partition, offset), effects),
             Input::Events { partition, base, events } => self.events(now, partition, base, &events, effects),
-            Input::Join { consumer, credit, room } => {
+            Input::Join { consumer, credit, room: byte_credit } => {
                 self.leave(now, consumer, true, effects);
-                self.consumers.add(consumer, credit, room);
+                self.consumers.add(consumer, credit, byte_credit);
             }
             Input::Isolate { consumer } => drop(self.isolating.insert(consumer)),
             Input::Sole { consumer, range, is_sole } => {
@@ -100,27 +101,27 @@ impl Dispatcher {
         self.timers.sweep(in_flight, |at, place| deadline_of(windows, place) == Some(at));
     }
 
-    /// When to call with `Tick`, at the latest.
+    /// Returns the time by which `Input::Tick` is needed.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next()
     }
 
-    /// Events given out and not acked.
+    /// Returns the number of events that are delivered and not settled.
     pub fn in_flight(&self) -> usize {
         self.windows.values().map(Window::in_flight).sum()
     }
 
-    /// The same for each partition that is served.
+    /// Returns the number of events in flight for each open partition.
     pub fn in_flight_by_partition(&self) -> impl Iterator<Item = (u32, usize)> {
         self.windows.iter().map(|(partition, window)| (*partition, window.in_flight()))
     }
 
-    /// Events looked at: in flight, waiting, or acked behind one that is not.
-    pub fn looked_at(&self) -> usize {
+    /// Returns the number of events in the windows: in flight, waiting, or acked behind an unacked one.
+    pub fn looked_at/*=>tracked_events*/(&self) -> usize {
         self.windows.values().map(Window::len).sum()
     }
 
-    /// Partitions of which no further events are looked at, whatever their keys, until some of those that take long are done.
+    /// Returns the number of partitions that cannot read further events, of any key, until some slow events finish.
     pub fn stalled(&self) -> usize {
         self.windows.values().filter(|window| window.is_stalled(self.quarter(), &self.config)).count()
     }
@@ -182,7 +183,7 @@ impl Dispatcher {
         }
     }
 
-    /// What a consumer was to get, and did not, costs it nothing.
+    /// Acks a deleted event that could not be sent, and refunds its consumer's credit.
     fn missing(&mut self, place: Place, effects: &mut Vec<Effect>) {
         let Some(Phase::InFlight(consumer, _)) = self.phase(place) else { return };
         let (partition, offset) = place;
@@ -196,8 +197,8 @@ impl Dispatcher {
         effects.push(Effect::Pass { propose: vec![ProposedRange { partition, first: offset, last: offset }] });
     }
 
-    /// An event that comes back from before is ready, or waits for its next try.
-    fn enter(&mut self, place: Place, phase: Option<Phase>) {
+    /// Queues an acked event for redelivery, immediately or after its backoff.
+    fn enter/*=>queue_redelivery*/(&mut self, place: Place, phase: Option<Phase>) {
         match phase {
             Some(Phase::Backoff(at)) => self.timers.backoff(at, place),
             Some(_) => self.again.push_back(place),
@@ -205,12 +206,12 @@ impl Dispatcher {
         }
     }
 
-    fn leave(&mut self, now: Instant, gone: ConsumerId, lost: bool, effects: &mut Vec<Effect>) {
-        self.consumers.remove(gone);
-        self.isolating.remove(&gone);
+    fn leave(&mut self, now: Instant, consumer: ConsumerId, lost: bool, effects: &mut Vec<Effect>) {
+        self.consumers.remove(consumer);
+        self.isolating.remove(&consumer);
         let held = |(partition, window): (&u32, &Window)| {
             let partition = *partition;
-            window.held_by(gone).into_iter().map(move |offset| (partition, offset))
+            window.held_by(consumer).into_iter().map(move |offset| (partition, offset))
         };
         for place in self.windows.iter().flat_map(held).collect::<Vec<_>>() {
             if lost {
@@ -239,8 +240,8 @@ impl Dispatcher {
         }
     }
 
-    /// A delivery has failed. The event is given out again, unless it has failed too often; `wait`: how long after so many
-    /// failures.
+    /// Counts a failed delivery, then parks the event or schedules its redelivery. `wait` maps the failure count to the
+    /// delay.
     fn fail(
         &mut self,
         now: Instant,
@@ -265,7 +266,7 @@ impl Dispatcher {
         effects.push(Effect::Failed { partition, offset, failures: Failures { count, due } });
     }
 
-    /// Gives an event up, and lets its lane go on.
+    /// Parks an event, and releases the next event of its key.
     fn park(&mut self, place: Place, why: &str, effects: &mut Vec<Effect>) {
         let (partition, offset) = place;
         let window = self.windows.get_mut(&partition).expect("it was just looked up there");
@@ -276,43 +277,43 @@ impl Dispatcher {
     }
 
     fn ack(&mut self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Answer {
-        let mut answer = Answer::default();
+        let mut result = Answer::default();
         let mut answered = 0;
-        let mut looks = ACKED_AGAIN_MAX;
+        let mut lookups_left = ACKED_AGAIN_MAX;
         for range in self.joined(ranges) {
             if !self.is_present(&range) {
-                self.ack_again(range, &mut looks, &mut answer);
+                self.ack_again(range, &mut lookups_left, &mut result);
             } else if let Some(window) = self.windows.get_mut(&range.partition) {
                 let ready = &mut self.ready;
                 for offset in window.clip(range.first, range.last) {
                     match window.phase(offset) {
                         Some(Phase::InFlight(holder, _)) if holder == consumer => {
                             answered += 1;
-                            answer.propose(range.partition, offset);
+                            result.propose(range.partition, offset);
                             let next = window.finish(offset, Phase::Acked);
                             ready.extend(next.map(|next| ((range.partition, next), Some(consumer))));
                         }
-                        // Said again before it is committed: the answer must wait for that, too.
-                        Some(Phase::Acked) => answer.propose(range.partition, offset),
-                        // `None`: it was committed, and went with the one before it of its key.
+                        // A repeated ack that is not yet committed: its response must wait for the commit too.
+                        Some(Phase::Acked) => result.propose(range.partition, offset),
+                        // `None`: the event was committed, and removed together with the previous event of its key.
                         Some(Phase::Committed) | None => {}
-                        _ => answer.refuse(OffsetRange { first: offset, last: offset, ..range }, NOT_IN_FLIGHT),
+                        _ => result.refuse(OffsetRange { first: offset, last: offset, ..range }, NOT_IN_FLIGHT),
                     }
                 }
                 let unknown = range.first.max(window.next_offset());
                 if unknown <= range.last && unknown < REDRIVE_OFFSETS_FROM {
-                    answer.refuse(OffsetRange { first: unknown, ..range }, NOT_IN_FLIGHT);
+                    result.refuse(OffsetRange { first: unknown, ..range }, NOT_IN_FLIGHT);
                 }
             } else {
-                answer.refuse(range, RefusedBecause::UnknownPartition);
+                result.refuse(range, RefusedBecause::UnknownPartition);
             }
         }
         self.consumers.answered(consumer, answered);
-        answer
+        result
     }
 
-    /// Ranges as `merged` has them. Of those whose dispatch counts it does not matter which one that is.
-    fn joined(&self, mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+    /// Sorts and merges ranges. Sets `dispatch` to 0 first, except in ranges of this epoch that predate a seek.
+    fn joined/*=>normalize*/(&self, mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
         for range in &mut ranges {
             let since = self.windows.get(&range.partition).map_or(0, Window::dispatch);
             if range.epoch != self.epoch || range.dispatch >= since {
@@ -322,32 +323,33 @@ impl Dispatcher {
         merged(ranges)
     }
 
-    /// Whether what one of these ranges names was given out in this epoch, and not before a seek.
-    fn is_present(&self, range: &OffsetRange) -> bool {
+    /// Whether a normalized range was delivered in this epoch and after the latest seek.
+    fn is_present/*=>is_current*/(&self, range: &OffsetRange) -> bool {
         (range.epoch, range.dispatch) == (self.epoch, 0)
     }
 
-    /// An ack of another epoch: its answer was lost with the owner it went to. What that one has committed is
-    /// acked, and the consumer is told so; the rest was void when the epoch ended. The same goes for what was given out before a seek.
-    /// `looks`: how many more offsets the whole ack may look at.
-    fn ack_again(&self, range: OffsetRange, looks: &mut u64, answer: &mut Answer) {
+    /// Handles an ack from another epoch, whose response may have been lost with that leader, or from before a seek. It
+    /// succeeds for offsets whose ack is committed, and is rejected for the rest. Nothing is proposed.
+    ///
+    /// `lookups_left` limits the offsets that the whole ack may examine.
+    fn ack_again/*=>ack_stale*/(&self, range: OffsetRange, lookups_left: &mut u64, result: &mut Answer) {
         let Some(window) = self.windows.get(&range.partition) else {
-            return answer.refuse(range, RefusedBecause::UnknownPartition);
+            return result.refuse(range, RefusedBecause::UnknownPartition);
         };
         let reason = if range.epoch == self.epoch { NOT_IN_FLIGHT } else { RefusedBecause::StaleEpoch };
         for offset in window.set_aside(range.first, range.last).filter(|offset| !window.is_committed(*offset)) {
-            answer.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
+            result.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
         }
         let first = range.first.max(window.unsure_from());
-        let looked_at = first.saturating_add(*looks);
+        let looked_at = first.saturating_add(*lookups_left);
         for offset in (first..=range.last).take_while(|offset| *offset < looked_at) {
-            *looks -= 1;
+            *lookups_left -= 1;
             if !window.is_committed(offset) {
-                answer.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
+                result.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
             }
         }
         if looked_at <= range.last {
-            answer.refuse(OffsetRange { first: looked_at, ..range }, reason);
+            result.refuse(OffsetRange { first: looked_at, ..range }, reason);
         }
     }
 
@@ -361,7 +363,8 @@ impl Dispatcher {
     ) {
         let held = self.held(consumer, ranges);
         self.consumers.answered(consumer, held.len() as u64);
-        // What is given back together comes again together, in order: then its acks are one range, and not one for each event.
+        // One jitter value for all, so that events nacked together are redelivered together and in order. Their acks
+        // then form one range instead of one per event.
         let backoff = self.config.backoff;
         let roll = self.timers.roll();
         for place in held {
@@ -396,7 +399,7 @@ impl Dispatcher {
         }
     }
 
-    /// What of these ranges is in flight for a consumer.
+    /// Returns the events within `ranges` that are in flight for the consumer.
     fn held(&self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Vec<Place> {
         let mut held = Vec::new();
         for range in self.joined(ranges).into_iter().filter(|range| self.is_present(range)) {
@@ -411,7 +414,7 @@ impl Dispatcher {
         let Some(window) = self.windows.get_mut(&partition) else { return };
         for (first, last) in ranges {
             for offset in window.clip(*first, *last) {
-                // One that only led to others of its key goes with the one before it.
+                // A set-aside event that only linked others of its key may have been removed with its predecessor.
                 if window.phase(offset).is_some() {
                     let next = window.finish(offset, Phase::Committed);
                     self.ready.extend(next.map(|next| ((partition, next), None)));
@@ -471,8 +474,8 @@ impl Dispatcher {
         }
     }
 
-    /// Puts what was held back in front, as far as its partitions may give out more.
-    fn let_go(&mut self) {
+    /// Moves held-back events to the front of `ready`, as far as `max_in_flight` allows.
+    fn let_go/*=>release_held_back*/(&mut self) {
         let Dispatcher { held_back, windows, ready, config, .. } = self;
         held_back.retain(|partition, places| {
             let in_flight = windows.get(partition).map_or(0, Window::in_flight);
@@ -482,9 +485,9 @@ impl Dispatcher {
         });
     }
 
-    /// Asks for more only while someone would take it, so that memory follows the consumers and not the backlog; and
-    /// by quarters of the window, so that a batch is not read again for each event.
-    fn want(&mut self, effects: &mut Vec<Effect>) {
+    /// Requests events only while consumers have spare credit, so that memory use follows the consumers and not the
+    /// backlog. Waits until a quarter of the window is free, so that a batch is not read again for each event.
+    fn want/*=>request_events*/(&mut self, effects: &mut Vec<Effect>) {
         let enough = (self.again.len() + self.ready.len()) as u64 >= self.consumers.free();
         if enough || self.config.paused {
             return;
@@ -511,8 +514,8 @@ impl Dispatcher {
     }
 }
 
-/// Offsets of other epochs that are looked at for one ack; what is beyond is refused.
-const ACKED_AGAIN_MAX: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
+/// Maximum number of stale offsets that are examined for one ack. The rest are rejected.
+const ACKED_AGAIN_MAX/*=>STALE_ACK_LOOKUPS_MAX*/: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
 const NOT_IN_FLIGHT: RefusedBecause = RefusedBecause::NotInFlight;
 
 fn deadline_of(windows: &BTreeMap<u32, Window>, place: Place) -> Option<Instant> {

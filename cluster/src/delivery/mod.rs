@@ -1,31 +1,47 @@
-//! Group dispatch at the owner: which consumer gets which event, and when again.
+//! Consumer group dispatch on the shard leader (the owner): which consumer gets which event, and when an event is
+//! redelivered.
 //!
-//! One [`Dispatcher`] serves one group on all partitions of its topic in one shard, for one epoch. It holds no
-//! events, only their offsets and key hashes, within a bounded window per partition; and it is made anew from the
-//! cursors when an epoch begins. What had failed by then counts on.
+//! One [`Dispatcher`] serves one group on all partitions of its topic in one shard, for one epoch. It holds offsets and
+//! key hashes in a bounded window per partition, never the events. It is not replicated: a new leader rebuilds it from
+//! the cursors and failure counts in [`crate::shard::State`]. The code that drives it (the driver) supplies committed
+//! events on [`Effect::WantMore`], sends the deliveries, and proposes the results to the shard's log.
 //!
-//! **When a lane moves on.** The next event of a key may be delivered once the ack of the one before is *received*;
-//! the consumer hears that its ack is accepted only once it is *committed*. An ack that is lost with its owner was
-//! never confirmed, and the new epoch gives its event out again, before the later ones of its key (P4, P5).
+//! # Protocol
 //!
-//! **Who gets it.** Each event goes to the consumer with the fewest unsettled events, in turn among equals. A lane stays
-//! with the consumer that had its last event as long as nobody has less to do. One whose bytes are used up is given
-//! nothing until it has room again: what it cannot take waits on the disk, and goes to others first.
+//! An event is `Waiting` behind an earlier event of its key, then `Ready`, `InFlight`, `Acked` and finally `Committed`.
+//! A failure returns it to `Ready`, directly or through `Backoff`.
 //!
-//! **When it fails.** A nack, a missed deadline and a lost consumer are failures. They are noted in the shard's state, so that
-//! the next owner counts on; and after as many as the group allows the event is parked: for its lane and its cursor that is
-//! an ack.
+//! **Acks.** An ack is accepted only from the consumer that has the event in flight. The driver proposes it, confirms
+//! it to the consumer once it is committed, and reports [`Input::Committed`]. The driver must keep proposing every
+//! accepted ack, and every parked, skipped or expired event, in the order of the effects, until it is committed or the
+//! epoch ends.
 //!
-//! **When a consumer crashes.** A lost consumer or a missed deadline does not say which event is to blame. With `max_deliveries`, the
-//! events in flight become suspects, which the consumer's session passes on one at a time. Such a failure parks an event only if the
-//! session has reported that the client had no other event, from any shard.
+//! **Key order.** The next event of a key may be delivered as soon as the ack of the previous one is *received*. This
+//! is safe because an ack that is lost with its leader was never confirmed, and the new epoch redelivers its event
+//! before the later events of that key (P4, P5).
 //!
-//! **When its time to live is over.** An event whose turn comes too late is skipped. While nobody consumes, nothing expires.
+//! **Fencing.** Each delivery carries the epoch and a dispatch number, which a seek increases. An ack from another
+//! epoch or from before a seek changes nothing: it succeeds for offsets whose ack is already committed, and is rejected
+//! for the others. Such a nack or deadline extension is ignored.
 //!
-//! **When compaction takes it.** Offsets without an event count as handled once the group comes to them.
+//! **Balancing.** Each event goes to the consumer with the fewest unsettled events, round-robin among equals. A key
+//! stays with the consumer that acked its previous event unless another has fewer unsettled events. A consumer needs
+//! both event credit and byte credit. Events that no consumer can take stay on disk.
 //!
-//! Who drives it must propose every accepted ack, and what is parked or expired, until it is committed or the epoch is over, in the order it
-//! got them.
+//! **Failures.** A nack, a missed ack deadline and a lost consumer each count as a failure. The counts are replicated,
+//! so the next leader continues them. After `max_deliveries` failures the event is parked (dead-lettered), which acts
+//! as an ack for its key and for the cursor.
+//!
+//! **Suspects.** A lost consumer or a missed deadline does not show which event is to blame. With `max_deliveries`, the
+//! events in flight become suspects, which the consumer's session passes on one at a time. Such a failure parks an
+//! event only if the session has reported that the client had no other event, from any shard. This applies to consumers
+//! that send [`Input::Isolate`].
+//!
+//! **Expiry and compaction.** An event's time to live is checked just before delivery, so nothing expires while no
+//! consumer has credit. Offsets that compaction has emptied are acked when the group reaches them.
+//!
+//! **Slow keys.** When the window is full, the unfinished events at its front are set aside, up to
+//! [`ASIDE_EVENTS_MAX`], so that a slow key does not block the others.
 
 mod consumers;
 mod dispatcher;
@@ -43,44 +59,46 @@ use crate::Backoff;
 use crate::ids::Epoch;
 use crate::shard::Cursor;
 
-/// Events of a partition that are looked at past the first whose ack is not committed, and that is not aside.
+/// Size of a partition's window, in events. The window starts at the first event that is neither committed as acked nor
+/// set aside.
 pub const LOOKAHEAD_EVENTS_MAX: usize = 10_000;
 
-/// Events of a partition that have stepped aside because they take long, with those of their keys that wait for them.
+/// Maximum number of slow events per partition that are set aside, including the events of the same keys that wait for
+/// them.
 pub const ASIDE_EVENTS_MAX: usize = 50_000;
 
-/// The most free credit of one consumer; more is not counted.
+/// Maximum unused credit of one consumer, in events. Credit beyond it is discarded.
 pub const CREDIT_MAX: u64 = 1_000_000;
 
-/// The longest delay of a nack; a longer one counts as this.
+/// Maximum delay of a nack. Longer delays are reduced to this.
 pub const NACK_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Handled events of a partition that wait to be given out once more.
+/// Maximum number of acked events per partition that await redelivery.
 ///
-/// Replicas refuse more, too, so it stays as it is: those of two versions must agree.
+/// Replicas also reject a command that requests more, so the value must be the same in all versions.
 pub const REDELIVERED_MAX: usize = 10_000;
 
 /// The first offset under which dead-letter copies are delivered. No partition reaches it, and JavaScript represents it exactly.
 pub const REDRIVE_OFFSETS_FROM: u64 = 1 << 52;
 
-/// Settings of a group, as far as delivery is concerned.
+/// The group settings that affect delivery.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// An event unacked for so long is given out again. Default 30 s.
+    /// An event that is not acked within this time is redelivered. Default 30 s.
     pub ack_deadline: Duration,
-    /// The waits after nacks without a delay. Default: doubling from 100 ms to 30 s.
+    /// The wait after a nack that specifies no delay. Default: doubling from 100 ms to 30 s.
     pub backoff: Backoff,
-    /// An event that has failed so often is parked. Default: never.
+    /// An event is parked after this many failures. Default: never.
     pub max_deliveries: Option<u32>,
-    /// Events of a partition that may be out unacked. Default: no limit but what is looked at.
+    /// Maximum number of events in flight per partition. Default: limited only by the window.
     pub max_in_flight: usize,
-    /// Events of a key wait for each other. Default true.
+    /// Whether the events of a key are delivered one at a time, in order. Default true.
     pub keyed: bool,
-    /// Nothing is given out. Default false.
+    /// Whether delivery is suspended. Acks are still accepted. Default false.
     pub paused: bool,
     /// Look-ahead per partition, in events. Default `LOOKAHEAD_EVENTS_MAX`.
     pub lookahead_events: usize,
-    /// Events per partition that may step aside. Default `ASIDE_EVENTS_MAX`.
+    /// Maximum number of events per partition that are set aside. Default `ASIDE_EVENTS_MAX`.
     pub aside_events: usize,
 }
 
@@ -100,7 +118,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// A group's settings; what is absent, or 0 where that says so, is the default.
+    /// Converts a group's settings. Absent values get their defaults, and 0 disables `max_deliveries` and
+    /// `max_in_flight`.
     pub fn of(settings: &GroupSettings) -> Config {
         let default = Config::default();
         let ms = |ms: Option<u32>, default| ms.map_or(default, |ms| Duration::from_millis(u64::from(ms)));
@@ -121,7 +140,7 @@ impl Config {
         }
     }
 
-    /// As settings that name every value.
+    /// Converts back to group settings, with defaults filled in.
     pub fn settings(&self) -> GroupSettings {
         let ms = |time: Duration| Some(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         let order = if self.keyed { GroupOrder::Keyed } else { GroupOrder::None };
@@ -140,16 +159,15 @@ impl Config {
     }
 }
 
-/// Deliveries of an event that have failed.
+/// The failed deliveries of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failures {
-    /// So many.
     pub count: u32,
-    /// It is given out again from then on.
+    /// The earliest time of the next delivery.
     pub due: Instant,
 }
 
-/// One deliver stream of a consumer. Who drives it gives each stream an id of its own, never used again.
+/// Identifies one delivery stream of a consumer. The driver never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u64);
 
@@ -158,251 +176,218 @@ pub struct ConsumerId(pub u64);
 pub struct OffsetRange {
     /// Index of the partition in its topic.
     pub partition: u32,
-    /// The epoch that the consumer was given with them.
+    /// The epoch in which the events were delivered.
     pub epoch: Epoch,
-    /// And the number of the dispatch; 0: it does not say.
+    /// The dispatch number under which they were delivered. 0 means unspecified, and counts as current.
     pub dispatch: u32,
-    /// The first offset.
     pub first: u64,
-    /// The last, included.
+    /// Inclusive.
     pub last: u64,
 }
 
-/// An epoch and the number of a dispatch in it as one number, for tokens: nodes that know of no dispatches read it as an epoch.
+/// Packs an epoch and a dispatch number into one number, for tokens. Nodes that predate dispatch numbers read it as an
+/// epoch.
 pub fn join_dispatch(epoch: u64, dispatch: u32) -> u64 {
     epoch | (u64::from(dispatch) << 32)
 }
 
-/// The two of them. No shard has had so many elections that its epoch needs more bits.
+/// Reverses [`join_dispatch`]. Assumes that a shard's epoch fits in 32 bits.
 pub fn split_dispatch(joined: u64) -> (u64, u32) {
     (joined & u64::from(u32::MAX), (joined >> 32) as u32)
 }
 
-/// What happened.
+/// An input to [`Dispatcher::handle`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A partition is served from now on. All that is given here is committed.
+    /// Starts serving a partition from committed state, and discards any earlier window for it.
     Open {
-        /// Its index.
         partition: u32,
-        /// The number from which on deliveries count: what was given out under a lesser one is void.
+        /// Deliveries with a lower dispatch number are stale.
         dispatch: u32,
-        /// Where the group is.
         cursor: Cursor,
-        /// Events that are not acked, and have failed.
+        /// The unacked events that have failed, by offset.
         failed: BTreeMap<u64, Failures>,
     },
-    /// The group's settings have changed. What is out keeps its deadline; how far is looked ahead stays.
+    /// The group's settings changed. Events in flight keep their deadlines, and the window limits do not change.
     Configure(Config),
-    /// An event that is acked is to be given out once more, whatever its key waits for.
+    /// Redelivers an acked event, without regard to key order.
     Redeliver {
-        /// Its partition.
         partition: u32,
-        /// Which.
         offset: u64,
-        /// What it takes of a consumer's room.
+        /// The byte credit that the event uses.
         bytes: u32,
-        /// How often it has failed since it was asked for, and when it may go.
+        /// Its failures since the redelivery was requested, and when it is due.
         failures: Failures,
     },
-    /// A partition begins later now: what is before is given to nobody any more.
+    /// Retention has deleted the events before `start`, so they are not delivered.
     Trim {
-        /// Its index.
         partition: u32,
-        /// The first offset held.
+        /// The first retained offset.
         start: u64,
     },
-    /// A partition is no longer served: what is in flight of it is forgotten.
+    /// Stops serving a partition, and forgets its events in flight.
     Close {
-        /// Its index.
         partition: u32,
     },
-    /// An event that was given out is not held any more, and was not sent: nobody is to wait for it.
+    /// An assigned event could not be sent because it has been deleted. It counts as acked, and the consumer's credit
+    /// is refunded.
     Missing {
-        /// Its partition.
         partition: u32,
-        /// Which.
         offset: u64,
     },
-    /// Committed events are there to be delivered: the answer to `WantMore`. What lies before the wanted offset or
-    /// past the window is ignored (and wanted again later); so is all if `base` is past the wanted offset.
+    /// Committed events, in response to `WantMore`. Events before the requested offset are ignored. Events beyond the
+    /// window are ignored and requested again later. The whole input is ignored if `base` is past the requested offset.
     Events {
-        /// The partition.
         partition: u32,
-        /// Offset of the first, or of the first of those that are gone before it.
+        /// The offset of the first event, or the start of the gap before it.
         base: u64,
-        /// What is known of each.
         events: Vec<Outline>,
     },
-    /// A consumer is there.
+    /// A consumer joins. If its ID is in use, the earlier stream is treated as lost.
     Join {
-        /// Its stream.
         consumer: ConsumerId,
-        /// How many events it takes.
+        /// Initial credit, in events.
         credit: u64,
-        /// And how many bytes of them; the last event may exceed it.
-        room: i64,
+        /// Initial credit, in bytes. The last event may overdraw it.
+        room/*=>byte_credit*/: i64,
     },
     /// A consumer that has just joined isolates suspects and reports `Sole`. For other consumers, every failure is attributed to its event.
     Isolate {
-        /// Its stream.
         consumer: ConsumerId,
     },
     /// An event in flight is, or no longer is, the only one that the consumer's client has.
     Sole {
-        /// Its stream.
         consumer: ConsumerId,
         /// The event.
         range: OffsetRange,
         /// Whether a crash or a missed deadline is attributed to the event.
         is_sole: bool,
     },
-    /// A consumer is gone: what it had in flight is given to others at once.
+    /// A consumer leaves. Its events in flight become available to others immediately.
     Leave {
-        /// Its stream.
         consumer: ConsumerId,
-        /// It did not say so: what it had in flight counts as failed. A leave in order is nobody's failure.
+        /// Whether it disconnected without notice, in which case its events in flight count as failed. A graceful leave
+        /// is not a failure.
         lost: bool,
     },
-    /// A consumer takes more events. Each delivery costs one; nothing but this gives any back.
+    /// Grants a consumer credit for more events. Each delivery costs one, and acks do not restore it.
     Credit {
-        /// Its stream.
         consumer: ConsumerId,
-        /// How many more.
         events: u64,
     },
-    /// A consumer has taken so many bytes out of its way: as many more may follow.
-    Room {
-        /// Its stream.
+    /// Grants a consumer credit for more bytes.
+    Room/*=>ByteCredit*/ {
         consumer: ConsumerId,
-        /// How many more.
         bytes: u64,
     },
-    /// A consumer has handled events. Answered by exactly one `Effect::Ack` with the same token.
+    /// A consumer acks events. Produces exactly one `Effect::Ack` with the same token.
     Ack {
-        /// Its stream.
         consumer: ConsumerId,
-        /// Chosen by who drives it.
+        /// Chosen by the driver.
         token: u64,
-        /// What it has handled.
         ranges: Vec<OffsetRange>,
     },
-    /// A consumer could not handle events. What is not in flight for it is ignored.
+    /// A consumer nacks events. Offsets that are not in flight for it are ignored.
     Nack {
-        /// Its stream.
         consumer: ConsumerId,
-        /// Which.
         ranges: Vec<OffsetRange>,
-        /// What is to become of them.
         verdict: Verdict,
     },
-    /// Restarts the ack deadline of what is in flight for a consumer.
+    /// Restarts the ack deadline of events that are in flight for the consumer.
     Extend {
-        /// Its stream.
         consumer: ConsumerId,
-        /// Which.
         ranges: Vec<OffsetRange>,
     },
     /// Acks of this group and epoch are committed.
     Committed {
-        /// The partition.
         partition: u32,
-        /// (first, last) offsets.
+        /// Inclusive (first, last) offsets.
         ranges: Vec<(u64, u64)>,
     },
-    /// Time has passed.
+    /// Processes expired deadlines and backoffs.
     Tick,
 }
 
-/// An event, as far as it matters who gets it.
+/// The properties of an event that dispatch needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outline {
-    /// So many offsets right before it hold no event any more.
-    pub gone: u64,
-    /// That of its envelope; 0: no key.
+pub struct Outline/*=>EventSummary*/ {
+    /// The number of deleted offsets directly before this event.
+    pub gone/*=>gap_before*/: u64,
+    /// The key hash from the event's envelope, or 0 if it has no key.
     pub key_hash: u64,
-    /// What it takes of a consumer's room.
+    /// The byte credit that the event uses.
     pub bytes: u32,
-    /// From then on it is given to nobody any more.
+    /// When its time to live ends.
     pub expires: Option<Instant>,
-    /// The group's filter passes it over.
+    /// Whether the group's filter excludes it.
     pub skipped: bool,
 }
 
-/// What a consumer wants done with events that it could not handle.
+/// How a consumer wants nacked events to be treated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Given out again after this; zero: the group's backoff with jitter, the same for all that have failed as often. Why, for a
-    /// person; it may be empty.
-    Again(Duration, String),
-    /// Never given out again. Why, for a person.
+    /// Redeliver after the delay. A zero delay means the group's backoff, with the same jitter for all events of the
+    /// nack. The string is a human-readable reason, and may be empty.
+    Again/*=>Retry*/(Duration, String),
+    /// Dead-letter the events, with a human-readable reason.
     Park(String),
-    /// It has not looked at them: whoever has credit gets them at once, and they count as neither a failure nor an attempt.
+    /// The consumer has not processed the events. They are available again immediately, and count as neither a failure
+    /// nor an attempt.
     Release,
 }
 
-/// What to do.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Read these events and send them to the consumer, in this order. If they cannot be sent, `Leave`.
+    /// Read these events and send them to the consumer, in this order. If they cannot be sent, report `Input::Leave`.
     Deliver {
-        /// Its stream.
         consumer: ConsumerId,
-        /// What.
         deliveries: Vec<Delivery>,
     },
-    /// The answer to `Input::Ack`: propose `propose`, and when that is committed (at once, if it is empty) answer
-    /// the consumer, with `refused`.
+    /// The response to `Input::Ack`. Propose `propose`, and once it is committed (immediately, if it is empty) respond
+    /// to the consumer with `refused`.
     Ack {
-        /// The input's.
+        /// The token of the input.
         token: u64,
-        /// Sorted, disjoint; those that are committed already are left out.
+        /// Sorted and disjoint. Omits acks that are already committed.
         propose: Vec<ProposedRange>,
-        /// What is not acked, and why.
+        /// The rejected acks.
         refused: Vec<RefusedRange>,
     },
-    /// Propose the acks of events that the group's filter passes over.
+    /// Propose acks for events that the group's filter excludes.
     Skip {
-        /// In order, disjoint.
+        /// Sorted and disjoint.
         propose: Vec<ProposedRange>,
     },
-    /// Propose the acks of offsets that hold no event any more.
-    Pass {
-        /// In order, disjoint.
+    /// Propose acks for offsets whose events have been deleted.
+    Pass/*=>SkipDeleted*/ {
+        /// Sorted and disjoint.
         propose: Vec<ProposedRange>,
     },
-    /// Propose that an event has failed, with the next acks, so that the next owner knows it.
+    /// Propose an event's failure count with the next acks, so that the next leader continues it.
     Failed {
-        /// Its partition.
         partition: u32,
-        /// Which.
         offset: u64,
-        /// How often, and when it goes out again.
         failures: Failures,
     },
     /// Propose that an event is parked.
     Park {
-        /// Its partition.
         partition: u32,
-        /// Which.
         offset: u64,
-        /// How often it has failed.
+        /// The number of failed deliveries.
         failures: u32,
-        /// Why, for a person.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Propose that an event is skipped: its time to live was over before it could be given out.
+    /// Propose that an event is skipped because its time to live ended before it could be delivered.
     Expire {
-        /// Its partition.
         partition: u32,
-        /// Which.
         offset: u64,
     },
-    /// Feed `Input::Events` from this offset on, now or when there are any. Said once until they come.
+    /// Supply `Input::Events` from this offset, as soon as there are any. Emitted once, until events arrive.
     WantMore {
-        /// The partition.
         partition: u32,
-        /// The next offset that is not known here.
+        /// The first offset that the dispatcher does not know.
         from: u64,
     },
 }
@@ -410,40 +395,35 @@ pub enum Effect {
 /// One event for a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delivery {
-    /// The partition.
     pub partition: u32,
-    /// The event.
     pub offset: u64,
-    /// Counts the deliveries of the event from 1, except those that were released. Of earlier epochs, only failures count.
+    /// The number of this delivery, from 1. Released deliveries do not count, and from earlier epochs only failures do.
     pub attempt: u32,
 }
 
 /// Accepted acks of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposedRange {
-    /// The partition.
     pub partition: u32,
-    /// The first offset.
     pub first: u64,
-    /// The last, included.
+    /// Inclusive.
     pub last: u64,
 }
 
-/// Acks that are refused.
+/// Rejected acks of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RefusedRange {
-    /// Which.
     pub range: OffsetRange,
-    /// Why.
     pub reason: RefusedBecause,
 }
 
-/// Why an ack is refused.
+/// Why an ack is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RefusedBecause {
-    /// It was delivered under another epoch (STALE_EPOCH).
+pub enum RefusedBecause/*=>RefusalReason*/ {
+    /// The event was delivered in another epoch (STALE_EPOCH).
     StaleEpoch,
-    /// It is not in flight for this consumer: the deadline passed, or it was never delivered (FAILED_PRECONDITION).
+    /// The event is not in flight for this consumer: its deadline passed, a seek moved the group, or it was never
+    /// delivered (FAILED_PRECONDITION).
     NotInFlight,
     /// The partition is not served here (NOT_OWNER).
     UnknownPartition,
@@ -460,9 +440,9 @@ mod tests;
 #[cfg(test)]
 mod trimmed;
 
-/// Events of these keys, of a byte each.
+/// Returns one-byte events with these key hashes.
 #[cfg(test)]
-fn outlines(key_hashes: &[u64]) -> Vec<Outline> {
+fn outlines/*=>summaries*/(key_hashes: &[u64]) -> Vec<Outline> {
     let outline = |key_hash: &u64| Outline { gone: 0, key_hash: *key_hash, bytes: 1, expires: None, skipped: false };
     key_hashes.iter().map(outline).collect()
 }

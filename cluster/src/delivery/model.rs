@@ -1,4 +1,4 @@
-//! A group under random consumers, acks, nacks, deadlines, losses and new epochs, against the promises.
+//! A model test of the delivery guarantees under random consumers, acks, nacks, deadlines, losses and new epochs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,24 +15,24 @@ enum Step {
     Join(u64, u64),
     Leave(u64, bool),
     Credit(u64, u64),
-    /// Acks the n-th of what is in flight, whoever has it.
+    /// Acks the n-th event in flight, from the consumer that has it.
     Ack(usize),
     /// Acks a range blindly, as a broken client may.
     BlindAck(u64, u32, u64, u64),
     Nack(usize, u64),
-    /// Gives one up.
+    /// Parks the n-th event in flight.
     Park(usize),
-    /// Has the n-th of what is handled given out once more.
+    /// Redelivers the n-th acked event.
     Redeliver(usize),
-    /// Events of a partition are skipped, whoever has them, or nobody yet.
+    /// Skips a range of events, whether or not they are in flight.
     Skip(u32, u64, u64),
     Extend(usize),
     Wait(u64),
-    /// Commits what is proposed, up to n acks.
+    /// Commits up to n proposals.
     Commit(usize),
-    /// Events of these keys, that live for so long.
+    /// Appends events with these keys and this time to live.
     Append(u32, Vec<u64>, Option<u64>),
-    /// The owner is lost with all that is not committed.
+    /// The leader is lost, with all uncommitted proposals.
     NewEpoch,
 }
 
@@ -56,17 +56,18 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What the group's filter passes over.
+/// Whether the group's filter excludes an offset.
 fn is_skipped(offset: u64) -> bool {
     offset % 7 == 3
 }
 
-/// What compaction has let go of a log with so many events: single ones, and more than are looked at together. Never the last.
-fn is_gone(offset: u64, events: usize) -> bool {
+/// Whether compaction has deleted an offset from a log of `events` events. It deletes single events and runs longer
+/// than the window, but never the last event.
+fn is_gone/*=>is_compacted*/(offset: u64, events: usize) -> bool {
     offset + 1 < events as u64 && (offset % 13 == 5 || (20..45).contains(&(offset % 60)))
 }
 
-/// What drives it, the log and the promises.
+/// The driver, the log, and the state needed to check the guarantees.
 struct Model {
     dispatcher: Dispatcher,
     now: Instant,
@@ -75,22 +76,22 @@ struct Model {
     max_deliveries: Option<u32>,
     /// Key of each event.
     logs: Vec<Vec<u64>>,
-    /// When they expire.
+    /// When each event expires.
     expires: Vec<Vec<Option<Instant>>>,
     cursors: Vec<Cursor>,
     wanted: BTreeMap<u32, u64>,
     proposed: Vec<Vec<ProposedRange>>,
-    /// Consumers with the streams they use now, and their free credit.
+    /// Each consumer's current stream and unused credit.
     streams: BTreeMap<u64, (ConsumerId, u64)>,
     next_stream: u64,
-    /// In flight: place to stream, attempt and deadline.
+    /// The stream, attempt and deadline of each event in flight.
     in_flight: BTreeMap<(u32, u64), (ConsumerId, u32, Instant)>,
     attempts: BTreeMap<(u32, u64), u32>,
-    /// How often they have failed, as the shard knows it.
+    /// Failure counts, as the shard's state records them.
     failed: BTreeMap<(u32, u64), u32>,
     /// Acked in this epoch, committed or not.
     received: BTreeSet<(u32, u64)>,
-    /// Handled, and to be given out once more.
+    /// Acked events that await redelivery.
     again: BTreeSet<(u32, u64)>,
 }
 
@@ -149,7 +150,7 @@ impl Model {
 
     fn input(&mut self, input: Input) {
         let mut effects = Vec::new();
-        // A deadline that has passed is only acted on after the input: what it freed may be given out again.
+        // The dispatcher processes deadlines after the input, so a late ack, extension or nack still counts.
         let late_acks = matches!(input, Input::Ack { .. } | Input::Extend { .. } | Input::Nack { .. });
         if !late_acks {
             self.expire();
@@ -168,7 +169,7 @@ impl Model {
         self.in_flight.retain(|_, (_, _, deadline)| *deadline > now);
     }
 
-    fn answer(&mut self, effects: Vec<Effect>) {
+    fn answer/*=>apply_effects*/(&mut self, effects: Vec<Effect>) {
         for effect in &effects {
             let propose = match effect {
                 Effect::Ack { propose, .. } | Effect::Skip { propose } | Effect::Pass { propose } => propose.clone(),
@@ -187,7 +188,7 @@ impl Model {
                 }
                 Effect::Failed { partition, offset, failures } => {
                     let before = self.failed.insert((*partition, *offset), failures.count).unwrap_or(0);
-                    assert_eq!(failures.count, before + 1, "each failure is noted");
+                    assert_eq!(failures.count, before + 1, "each failure is recorded");
                     continue;
                 }
                 Effect::Deliver { .. } | Effect::WantMore { .. } => continue,
@@ -207,7 +208,7 @@ impl Model {
                     deliveries.into_iter().for_each(|delivery| self.deliver(consumer, delivery));
                 }
                 Effect::WantMore { partition, from } => {
-                    assert_eq!(self.wanted.insert(partition, from), None, "said once");
+                    assert_eq!(self.wanted.insert(partition, from), None, "requested once");
                 }
                 Effect::Ack { .. }
                 | Effect::Skip { .. }
@@ -231,12 +232,12 @@ impl Model {
                 continue;
             };
             self.wanted.remove(&partition);
-            // A batch begins before what is wanted, most times.
+            // A batch usually starts before the requested offset.
             let base = from - from % 3;
             let expires = &self.expires[partition as usize];
             let mut gone = 0;
             let there = (base..log.len() as u64).filter_map(|offset| {
-                // An event that is given out once more is there.
+                // An event that awaits redelivery has not been deleted.
                 if is_gone(offset, log.len()) && !self.again.contains(&(partition, offset)) {
                     gone += 1;
                     return None;
@@ -303,7 +304,7 @@ impl Model {
                     let back: Vec<_> = self.in_flight.iter().filter(held).map(|(place, _)| *place).collect();
                     self.in_flight.retain(|_, (holder, ..)| *holder != consumer);
                     self.input(Input::Leave { consumer, lost });
-                    // With no deadline passed and no back-off to wait for: whoever has credit has them already.
+                    // No deadline or backoff applies, so a consumer with credit already has them.
                     let free: u64 = self.streams.values().map(|(_, credit)| *credit).sum();
                     let there = |place| self.in_flight.contains_key(place) || self.received.contains(place);
                     assert!(free == 0 || back.iter().all(there), "at once");
@@ -320,7 +321,7 @@ impl Model {
                 if let Some((place, consumer)) = self.nth(n) {
                     let ranges = self.range(place, place.1);
                     self.input(Input::Ack { consumer, token: 1, ranges });
-                    assert!(self.received.contains(&place), "an ack of what is in flight is accepted");
+                    assert!(self.received.contains(&place), "an ack of an event in flight is accepted");
                 }
             }
             Step::BlindAck(id, partition, first, count) => {
@@ -351,17 +352,17 @@ impl Model {
             Step::Redeliver(n) => {
                 let offsets =
                     |partition: u32| (0..self.logs[partition as usize].len() as u64).map(move |o| (partition, o));
-                let under_way = |(partition, offset): &(u32, u64)| {
+                let is_proposed = |(partition, offset): &(u32, u64)| {
                     let is_in = |range: &ProposedRange| {
                         range.partition == *partition && (range.first..=range.last).contains(offset)
                     };
                     self.proposed.iter().flatten().any(is_in)
                 };
                 let handled =
-                    |place: &(u32, u64)| self.cursors[place.0 as usize].contains(place.1) && !under_way(place);
+                    |place: &(u32, u64)| self.cursors[place.0 as usize].contains(place.1) && !is_proposed(place);
                 let all: Vec<_> = (0..PARTITIONS).flat_map(offsets).filter(handled).collect();
                 if let Some(place) = all.get(n % all.len().max(1)).filter(|place| !self.again.contains(place)) {
-                    // The shard forgets how often it had failed.
+                    // The shard resets the failure count.
                     self.failed.remove(place);
                     self.attempts.remove(place);
                     self.again.insert(*place);
@@ -420,7 +421,7 @@ impl Model {
         self.input(Input::Committed { partition, ranges: vec![(first, last)] });
     }
 
-    /// With one honest consumer everything is delivered and acked in the end.
+    /// Checks that one well-behaved consumer eventually receives and acks every event.
     fn finish(&mut self) {
         self.step(Step::Join(99, 1_000_000));
         for _ in 0..10_000 {
@@ -464,7 +465,7 @@ fn an_event_that_was_skipped_behind_one_of_its_key_is_forgotten() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn promises_hold(
+    fn guarantees_hold(
         lookahead in 1..20usize,
         max_deliveries in proptest::option::of(1..6u32),
         steps in proptest::collection::vec(step(), 1..120),

@@ -1,9 +1,9 @@
-//! Ranges of offsets, as acks name them and as they are answered.
+//! Offset ranges in acks and in their responses.
 
 use super::{OffsetRange, ProposedRange, RefusedBecause, RefusedRange};
 
-/// Sorts ranges and joins those that touch, so that no offset is looked at twice however a client writes its frame.
-/// Ranges that end before they begin hold nothing and fall away.
+/// Sorts ranges and merges those that touch, so that no offset is examined twice, however a client writes its frame.
+/// Drops ranges that end before they begin.
 pub(super) fn merged(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
     ranges.retain(|range| range.first <= range.last);
     if ranges.len() < 2 {
@@ -25,9 +25,9 @@ pub(super) fn merged(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
     out
 }
 
-/// What becomes of the ranges of one ack, gathered offset by offset into runs.
+/// The accepted and rejected offsets of one ack, merged into ranges.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
+pub(super) struct Answer/*=>AckResult*/ {
     pub(super) propose: Vec<ProposedRange>,
     pub(super) refused: Vec<RefusedRange>,
 }
@@ -40,7 +40,7 @@ impl Answer {
         }
     }
 
-    /// `range` comes after all that was refused before.
+    /// `range` must come after all ranges that were rejected before.
     pub(super) fn refuse(&mut self, range: OffsetRange, reason: RefusedBecause) {
         match self.refused.last_mut() {
             Some(last)

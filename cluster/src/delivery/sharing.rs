@@ -1,4 +1,4 @@
-//! How a group's members share its events, over shards that decide without each other.
+//! Tests of how events are balanced over a group's members by shards that decide independently.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -8,14 +8,14 @@ use super::*;
 const EPOCH: Epoch = Epoch(1);
 const MEMBERS: [ConsumerId; 3] = [ConsumerId(0), ConsumerId(1), ConsumerId(2)];
 
-/// A shard that owns a few partitions of a topic. Members join in the same order everywhere, as they do when they start
-/// one after the other; which node a member is connected to is nothing that a shard looks at.
+/// A shard with a few partitions of a topic. Members join every shard in the same order, as they do when they start in
+/// sequence. A shard ignores which node a member is connected to.
 struct Shard {
     dispatcher: Dispatcher,
     now: Instant,
     /// Key hashes of each partition.
     logs: Vec<Vec<u64>>,
-    /// Given out and not settled.
+    /// Unsettled deliveries.
     open: BTreeMap<ConsumerId, Vec<Delivery>>,
     /// Events given to each member so far.
     given: BTreeMap<ConsumerId, usize>,
@@ -63,7 +63,7 @@ impl Shard {
         self.input(Input::Events { partition, base, events: outlines(key_hashes) });
     }
 
-    /// A member acks the first `events` of what it has, and gives their credit back afterwards, as the SDK does.
+    /// A member acks its first `events` deliveries and then replenishes their credit, as the SDK does.
     fn settle(&mut self, consumer: ConsumerId, events: usize) {
         let open = self.open.entry(consumer).or_default();
         let done: Vec<_> = open.drain(..events.min(open.len())).collect();
@@ -87,16 +87,16 @@ impl Shard {
     }
 }
 
-/// The most that one member got beyond another.
+/// Returns the difference between the highest and the lowest count.
 fn spread(given: &[usize]) -> usize {
     given.iter().max().unwrap_or(&0) - given.iter().min().unwrap_or(&0)
 }
 
 #[test]
-fn members_with_nothing_to_do_take_turns() {
-    // Without keys, each with a key of its own, all with one key.
+fn idle_members_take_turns() {
+    // No keys, distinct keys, and a single key.
     for key_of in [|_: u64| 0, |number: u64| number + 1, |_: u64| 7] {
-        // Also if one takes more than the others.
+        // Equal and unequal credit.
         for credits in [[64, 64, 64], [64, 10, 1]] {
             let mut shard = Shard::new(1, 2);
             MEMBERS.into_iter().zip(credits).for_each(|(member, credit)| shard.join(member, credit));
@@ -122,14 +122,14 @@ fn the_first_events_of_many_shards_go_to_different_members() {
 }
 
 #[test]
-fn a_backlog_is_shared_by_all_who_take_of_it() {
+fn a_backlog_is_shared_evenly() {
     for key_of in [|_: u64| 0, |number: u64| 1 + number % 50] {
         let mut shard = Shard::new(2, 3);
         MEMBERS.into_iter().for_each(|member| shard.join(member, 10));
         for partition in 0..3 {
             shard.publish(partition, &(0..1_000).map(key_of).collect::<Vec<_>>());
         }
-        // Each at its own pace, all as fast as the others.
+        // The members settle in varying amounts, at the same average rate.
         for round in 0..300 {
             shard.settle(MEMBERS[round % 3], 1 + round % 10);
         }
@@ -138,9 +138,9 @@ fn a_backlog_is_shared_by_all_who_take_of_it() {
     }
 }
 
-/// Lanes stay with their consumer while that is fair: those that have all begun with one go to others when they come.
+/// A key stays with its consumer only while the load is balanced, so keys move to members that join later.
 #[test]
-fn busy_lanes_spread_to_members_that_come_later() {
+fn busy_keys_spread_to_members_that_join_later() {
     let mut shard = Shard::new(3, 1);
     shard.join(MEMBERS[0], 100);
     let keys: Vec<u64> = (0..3_000).map(|number| 1 + number % 9).collect();
@@ -150,7 +150,7 @@ fn busy_lanes_spread_to_members_that_come_later() {
     shard.join(MEMBERS[2], 100);
     (0..10).for_each(|_| shard.settle_all());
     assert!(MEMBERS.iter().all(|member| shard.open[member].len() == 3), "{:?}", shard.open);
-    // From now on each key has its place.
+    // Once the load is balanced, each key stays with its member.
     let key_of = |place: &Delivery| keys[place.offset as usize];
     let keys_of = |shard: &Shard| -> Vec<Vec<u64>> {
         let sorted = |open: &Vec<Delivery>| {
@@ -166,7 +166,7 @@ fn busy_lanes_spread_to_members_that_come_later() {
 }
 
 #[test]
-fn who_settles_nothing_is_given_little_more() {
+fn a_member_that_never_settles_gets_few_events() {
     let mut shard = Shard::new(4, 1);
     MEMBERS.into_iter().for_each(|member| shard.join(member, 50));
     for number in 0..400 {
@@ -176,7 +176,7 @@ fn who_settles_nothing_is_given_little_more() {
             shard.settle(MEMBERS[2], usize::MAX);
         }
         if number % 20 == 19 {
-            // What it has let expire counts on: it comes to the others.
+            // Missed deadlines still count as unsettled, so the events go to the other members.
             shard.now += Config::default().ack_deadline;
             shard.open.insert(MEMBERS[0], Vec::new());
             shard.input(Input::Tick);
@@ -186,9 +186,9 @@ fn who_settles_nothing_is_given_little_more() {
     assert!(given[0] <= 3 && spread(&given[1..]) <= 2, "{given:?}");
 }
 
-/// Neither who acks and never gives credit back, nor who only gives credit back, looks busier than it is.
+/// A client that only acks, or only replenishes credit, does not appear busier than it is.
 #[test]
-fn a_client_may_say_less() {
+fn either_acks_or_credit_show_progress() {
     let mut shard = Shard::new(5, 1);
     shard.join(MEMBERS[0], 1_000);
     shard.join(MEMBERS[1], 10);

@@ -106,7 +106,7 @@ fn a_nack_clears_the_suspicion() {
 }
 
 #[test]
-fn a_released_delivery_is_no_attempt() {
+fn a_released_delivery_does_not_count_as_an_attempt() {
     let mut group = Group::new(1, 0);
     group.input(Input::Nack { consumer: CONSUMER, ranges: vec![range(0)], verdict: Verdict::Release });
     assert_eq!(group.delivered, [(0, 1), (1, 1), (0, 1)]);

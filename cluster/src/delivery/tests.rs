@@ -1,10 +1,10 @@
-//! The dispatcher step by step.
+//! Step-by-step tests of the dispatcher.
 
 use std::time::{Duration, Instant};
 
 use super::*;
 
-/// With this seed A comes first where nothing else decides.
+/// With this seed, consumer A wins ties.
 const SEED: u64 = 7;
 const A: ConsumerId = ConsumerId(1);
 const B: ConsumerId = ConsumerId(2);
@@ -15,7 +15,7 @@ const ACK_DEADLINE: Duration = Duration::from_secs(30);
 struct Bench {
     dispatcher: Dispatcher,
     now: Instant,
-    /// What was noted to have failed: offset, how often, and how long until it goes out again.
+    /// The reported failures: offset, failure count, and delay until redelivery.
     failed: Vec<(u64, u32, Duration)>,
 }
 
@@ -27,7 +27,7 @@ impl Bench {
         bench
     }
 
-    /// Two consumers and events 0.. of these keys, all of whose first deliveries are returned.
+    /// Creates two consumers, and events with these keys from offset 0. Also returns the first deliveries.
     fn with(key_hashes: &[u64], credit_a: u64, credit_b: u64) -> (Bench, Vec<Effect>) {
         let mut bench = Bench::new(Config::default(), Cursor::default());
         bench.input(Input::Join { consumer: A, credit: credit_a, room: i64::MAX });
@@ -98,14 +98,14 @@ fn want(from: u64) -> Effect {
 }
 
 #[test]
-fn nothing_is_read_until_someone_takes_it() {
+fn nothing_is_read_until_a_consumer_has_credit() {
     let mut bench = Bench::new(Config::default(), Cursor::at(40));
     assert_eq!(bench.input(Input::Join { consumer: A, credit: 0, room: i64::MAX }), []);
     assert_eq!(bench.input(Input::Credit { consumer: A, events: 2 }), [want(40)]);
     assert_eq!(bench.input(Input::Credit { consumer: A, events: 1 }), []);
-    // The batch begins before the cursor, and holds more than is taken.
+    // The batch starts before the cursor, and holds more events than the credit covers.
     assert_eq!(bench.events(38, &[0; 10]), [deliver(A, &[(40, 1), (41, 1), (42, 1)])]);
-    // As long as what is known is enough for the credit, nothing more is asked for.
+    // Nothing is requested while the known events cover the credit.
     assert_eq!(
         bench.input(Input::Credit { consumer: A, events: 4 }),
         [deliver(A, &[(43, 1), (44, 1), (45, 1), (46, 1)])]
@@ -114,11 +114,11 @@ fn nothing_is_read_until_someone_takes_it() {
 }
 
 #[test]
-fn a_lane_goes_on_when_its_ack_is_received() {
+fn a_received_ack_releases_the_next_event_of_its_key() {
     let (mut bench, effects) = Bench::with(&[5, 5, 6, 5, 0, 0], 9, 9);
     assert_eq!(effects, [deliver(A, &[(0, 1), (4, 1)]), deliver(B, &[(2, 1), (5, 1)]), want(6)]);
     assert_eq!(bench.ack(A, 0, 0), [acked(&[(0, 0)], &[]), deliver(A, &[(1, 1)])]);
-    // The same ack again, before it is committed: it has to be committed, too.
+    // A repeated ack before the commit must wait for the commit too.
     assert_eq!(bench.ack(A, 0, 0), [acked(&[(0, 0)], &[])]);
     assert_eq!(bench.commit(0, 0), []);
     assert_eq!(bench.ack(A, 0, 0), [acked(&[], &[])]);
@@ -126,7 +126,7 @@ fn a_lane_goes_on_when_its_ack_is_received() {
 }
 
 #[test]
-fn an_ack_whose_answer_was_lost_with_its_owner_is_answered_by_what_is_committed() {
+fn an_ack_from_an_earlier_epoch_succeeds_only_for_committed_offsets() {
     let mut bench = Bench::new(Config::default(), Cursor::at(3));
     bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
     bench.events(0, &[0; 6]);
@@ -145,7 +145,7 @@ fn an_ack_whose_answer_was_lost_with_its_owner_is_answered_by_what_is_committed(
 }
 
 #[test]
-fn what_is_said_of_a_delivery_from_before_a_seek_settles_none_after_it() {
+fn settlements_from_before_a_seek_do_not_affect_later_deliveries() {
     let (mut bench, effects) = Bench::with(&[5], 9, 0);
     assert_eq!(effects, [deliver(A, &[(0, 1)]), want(1)]);
     let back = Input::Open { partition: 0, dispatch: 8, cursor: Cursor::default(), failed: BTreeMap::new() };
@@ -157,15 +157,15 @@ fn what_is_said_of_a_delivery_from_before_a_seek_settles_none_after_it() {
     assert_eq!(bench.input(ack(7)), [Effect::Ack { token: 1, propose: vec![], refused }]);
     let verdict = Verdict::Park("no such order".into());
     assert_eq!(bench.input(Input::Nack { consumer: A, ranges: vec![of(7)], verdict }), []);
-    // It may be of a later dispatch: another partition has gone back since.
+    // A higher dispatch number is valid: a seek on another partition may have increased it.
     assert_eq!(bench.input(ack(9)), [acked(&[(0, 0)], &[])]);
-    assert_eq!(bench.input(ack(8)), [acked(&[(0, 0)], &[])], "said again");
+    assert_eq!(bench.input(ack(8)), [acked(&[(0, 0)], &[])], "a repeated ack");
     bench.commit(0, 0);
-    assert_eq!(bench.input(ack(7)), [acked(&[], &[])], "it is handled, whoever says so");
+    assert_eq!(bench.input(ack(7)), [acked(&[], &[])], "a stale ack of a committed offset succeeds");
 }
 
 #[test]
-fn acks_of_what_is_not_in_flight_are_refused() {
+fn rejects_acks_of_events_not_in_flight() {
     let (mut bench, _) = Bench::with(&[5, 5], 1, 0);
     assert_eq!(bench.ack(B, 0, 0), [acked(&[], &[(0, 0)])]);
     assert_eq!(bench.ack(A, 1, 1), [acked(&[], &[(1, 1)])]);
@@ -177,14 +177,14 @@ fn acks_of_what_is_not_in_flight_are_refused() {
     let refused = refused.map(|(range, reason)| RefusedRange { range, reason }).to_vec();
     let effects = bench.input(Input::Ack { consumer: A, token: 8, ranges: vec![elsewhere, stale] });
     assert_eq!(effects, [Effect::Ack { token: 8, propose: vec![], refused }]);
-    // All of it, however it is written, is looked at once.
+    // Each offset is examined once, however often the ranges repeat it.
     let ranges = vec![range(0, u64::MAX); 1000];
     let effects = bench.input(Input::Ack { consumer: A, token: 1, ranges });
     assert_eq!(effects, [acked(&[(0, 0)], &[(1, u64::MAX)])]);
 }
 
 #[test]
-fn a_deadline_gives_the_event_to_another() {
+fn a_missed_deadline_redelivers_to_another_consumer() {
     let (mut bench, effects) = Bench::with(&[5, 5], 2, 1);
     assert_eq!(effects, [deliver(A, &[(0, 1)]), want(2)]);
     assert_eq!(bench.dispatcher.next_deadline(), Some(bench.now + ACK_DEADLINE));
@@ -206,7 +206,7 @@ fn extending_restarts_the_deadline() {
 }
 
 #[test]
-fn a_nack_waits_as_long_as_it_says_and_holds_its_lane() {
+fn a_nack_waits_for_its_delay_and_blocks_its_key() {
     let (mut bench, _) = Bench::with(&[5, 5, 6], 4, 0);
     let delay = Duration::from_secs(2);
     assert_eq!(
@@ -224,7 +224,7 @@ fn a_nack_waits_as_long_as_it_says_and_holds_its_lane() {
 }
 
 #[test]
-fn what_is_released_goes_to_whoever_has_credit_and_counts_as_no_failure() {
+fn a_released_event_is_redelivered_without_a_failure() {
     let (mut bench, _) = Bench::with(&[5, 6], 1, 2);
     assert_eq!(bench.input(nack(0, Verdict::Release)), [deliver(B, &[(0, 1)])], "A's credit is used up");
     assert_eq!(bench.failed, []);
@@ -257,7 +257,7 @@ fn backoff_doubles_with_jitter_up_to_its_limit() {
 }
 
 #[test]
-fn what_is_given_back_together_comes_again_together_and_in_order() {
+fn events_nacked_together_are_redelivered_together_in_order() {
     let (mut bench, effects) = Bench::with(&[5, 6, 7, 8, 9], 5, 0);
     assert_eq!(effects, [deliver(A, &[(0, 1), (1, 1), (2, 1), (3, 1), (4, 1)])]);
     let verdict = Verdict::Again(Duration::ZERO, String::new());
@@ -268,7 +268,7 @@ fn what_is_given_back_together_comes_again_together_and_in_order() {
 }
 
 #[test]
-fn what_a_lost_consumer_had_goes_to_others_at_once() {
+fn events_of_a_lost_consumer_are_redelivered_immediately() {
     let (mut bench, effects) = Bench::with(&[5, 6, 5, 7], 0, 3);
     assert_eq!(effects, [deliver(B, &[(0, 1), (1, 1), (3, 1)])]);
     bench.ack(B, 1, 1);
@@ -279,10 +279,10 @@ fn what_a_lost_consumer_had_goes_to_others_at_once() {
 }
 
 #[test]
-fn what_a_consumer_gives_back_goes_to_the_next_in_order_and_has_not_failed() {
+fn a_graceful_leave_redelivers_in_order_without_failures() {
     let (mut bench, effects) = Bench::with(&[5, 6, 5, 7], 0, 3);
     assert_eq!(effects, [deliver(B, &[(0, 1), (1, 1), (3, 1)])]);
-    // Nobody else takes events yet: they wait for whoever comes, and for no deadline.
+    // No other consumer has credit, so the events wait for one, without a deadline.
     assert_eq!(bench.input(Input::Leave { consumer: B, lost: false }), []);
     assert_eq!((bench.dispatcher.in_flight(), bench.dispatcher.next_deadline()), (0, None));
     let effects = bench.input(Input::Credit { consumer: A, events: 4 });
@@ -307,13 +307,13 @@ fn backoff_grows_with_failures_and_not_with_leaves() {
     };
     let first = Duration::from_millis(50)..=Duration::from_millis(100);
     assert!(first.contains(&after(&[])));
-    assert!(first.contains(&after(&[false; 5])), "in order");
+    assert!(first.contains(&after(&[false; 5])), "graceful leaves");
     let third = Duration::from_millis(200)..=Duration::from_millis(400);
     assert!(third.contains(&after(&[true, false, true])), "lost twice");
 }
 
 #[test]
-fn what_was_acked_before_the_epoch_is_passed_over() {
+fn skips_events_acked_in_earlier_epochs() {
     let mut cursor = Cursor::at(10);
     cursor.ack(12, 13);
     let mut bench = Bench::new(Config::default(), cursor);
@@ -325,16 +325,16 @@ fn what_was_acked_before_the_epoch_is_passed_over() {
 }
 
 #[test]
-fn what_has_expired_is_skipped_and_its_lane_goes_on() {
+fn an_expired_event_is_skipped_and_releases_its_key() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 1, room: i64::MAX });
     let over = Some(bench.now + Duration::from_secs(5));
     let event = |expires| Outline { gone: 0, key_hash: 1, bytes: 1, expires, skipped: false };
     let events = vec![event(over), event(over), event(None)];
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1)])]);
-    assert_eq!(bench.wait(Duration::from_secs(6)), [], "what a consumer has is its own");
+    assert_eq!(bench.wait(Duration::from_secs(6)), [], "an event in flight does not expire");
     bench.input(nack(0, Verdict::Again(Duration::from_secs(1), String::new())));
-    assert_eq!(bench.wait(Duration::from_secs(1)), [], "nobody takes any");
+    assert_eq!(bench.wait(Duration::from_secs(1)), [], "no consumer has credit");
     let expire = |offset| Effect::Expire { partition: 0, offset };
     let effects = bench.input(Input::Credit { consumer: A, events: 1 });
     assert_eq!(effects, [expire(0), expire(1), deliver(A, &[(2, 1)])]);
@@ -344,12 +344,12 @@ fn what_has_expired_is_skipped_and_its_lane_goes_on() {
 fn one_stuck_key_stops_no_other() {
     let (delivered, _, stalled) = with_a_stuck_key(100);
     assert_eq!((delivered, stalled), (901, 0), "all but those that wait behind the first of their key");
-    // When no more may step aside, the window is full but for less than the quarter that is asked for, and stays so.
+    // Once no more events can be set aside, less than a quarter of the window is free, so the partition stalls.
     assert_eq!(with_a_stuck_key(20), (253, 100, 1));
 }
 
-/// One of ten events is of a key whose first event is never acked. Returns how many are given out, how many are looked at, and how
-/// many partitions stall.
+/// Runs a partition in which every tenth event has a key whose first event is never acked. Returns the numbers of
+/// delivered events, tracked events and stalled partitions.
 fn with_a_stuck_key(aside_events: usize) -> (usize, usize, usize) {
     let config = Config { lookahead_events: 100, aside_events, ..Config::default() };
     let mut bench = Bench::new(config, Cursor::default());
@@ -407,13 +407,13 @@ fn timers_of_acked_events_take_no_memory() {
 }
 
 #[test]
-fn who_has_no_room_is_given_nothing_until_it_has() {
+fn a_consumer_without_byte_credit_gets_nothing() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 9, room: 150 });
     let events = vec![Outline { gone: 0, key_hash: 0, bytes: 100, expires: None, skipped: false }; 6];
-    // The last one may exceed it; and no more is looked for while nobody could take it.
+    // The last event may overdraw the byte credit. No more events are requested while no consumer could take them.
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1), (1, 1)])]);
-    assert_eq!(bench.ack(A, 0, 1), [acked(&[(0, 1)], &[])], "an ack makes no room");
+    assert_eq!(bench.ack(A, 0, 1), [acked(&[(0, 1)], &[])], "an ack grants no byte credit");
     assert_eq!(bench.input(Input::Room { consumer: A, bytes: 50 }), []);
     assert_eq!(bench.input(Input::Room { consumer: A, bytes: 1 }), [deliver(A, &[(2, 1)])]);
     assert_eq!(bench.input(Input::Join { consumer: B, credit: 1, room: 1 }), [deliver(B, &[(3, 1)])]);
@@ -422,7 +422,7 @@ fn who_has_no_room_is_given_nothing_until_it_has() {
 }
 
 #[test]
-fn an_ack_of_many_epochs_is_not_answered_without_end() {
+fn the_response_to_an_ack_of_many_epochs_is_bounded() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 10_000, room: i64::MAX });
     bench.events(0, &[0; 2_000]);
@@ -437,7 +437,7 @@ fn an_ack_of_many_epochs_is_not_answered_without_end() {
 }
 
 #[test]
-fn what_failed_too_often_is_parked_and_its_lane_goes_on() {
+fn max_deliveries_parks_an_event_and_releases_its_key() {
     let config = Config { max_deliveries: Some(3), ..Config::default() };
     let mut bench = Bench::new(config, Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
@@ -458,7 +458,7 @@ fn what_failed_too_often_is_parked_and_its_lane_goes_on() {
 }
 
 #[test]
-fn what_failed_before_the_epoch_counts_on_and_waits_as_long_as_it_had_to() {
+fn failure_counts_and_backoffs_survive_a_new_epoch() {
     let config = Config { max_deliveries: Some(3), ..Config::default() };
     let mut bench = Bench::new(config, Cursor::default());
     let second = Duration::from_secs(1);
@@ -472,15 +472,15 @@ fn what_failed_before_the_epoch_counts_on_and_waits_as_long_as_it_had_to() {
 }
 
 #[test]
-fn an_acked_event_is_given_out_once_more_beside_its_lane() {
+fn an_acked_event_is_redelivered_outside_its_key_order() {
     let mut bench = Bench::new(Config::default(), Cursor::at(4));
     bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
     bench.events(4, &[5, 5]);
     let failures = Failures { count: 0, due: bench.now };
     let again = |offset| Input::Redeliver { partition: 0, offset, bytes: 1, failures };
     assert_eq!(bench.input(again(1)), [deliver(A, &[(1, 1)])]);
-    assert_eq!(bench.input(again(1)), [], "it is out");
-    // In the window, acked and committed behind one that is not.
+    assert_eq!(bench.input(again(1)), [], "it is already in flight");
+    // Event 5 stays in the window, committed behind an uncommitted one.
     assert_eq!(bench.ack(A, 4, 4), [acked(&[(4, 4)], &[]), deliver(A, &[(5, 1)])]);
     assert_eq!(bench.ack(A, 5, 5), [acked(&[(5, 5)], &[])]);
     bench.commit(5, 5);
@@ -492,7 +492,7 @@ fn an_acked_event_is_given_out_once_more_beside_its_lane() {
 }
 
 #[test]
-fn a_partition_gives_out_as_much_as_it_may() {
+fn a_partition_respects_max_in_flight() {
     let mut bench = Bench::new(Config { max_in_flight: 2, ..Config::default() }, Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
     assert_eq!(bench.events(0, &[0; 5]), [deliver(A, &[(0, 1), (1, 1)])]);
@@ -503,7 +503,7 @@ fn a_partition_gives_out_as_much_as_it_may() {
 }
 
 #[test]
-fn a_paused_group_gives_out_nothing_and_takes_acks() {
+fn a_paused_group_delivers_nothing_and_accepts_acks() {
     let (mut bench, _) = Bench::with(&[5, 5], 9, 0);
     bench.input(Input::Configure(Config { paused: true, ..Config::default() }));
     assert_eq!(bench.ack(A, 0, 0), [acked(&[(0, 0)], &[])]);
@@ -518,7 +518,7 @@ fn without_an_order_no_event_waits_for_another() {
 }
 
 #[test]
-fn a_shorter_ack_deadline_counts_for_what_is_given_out_from_then_on() {
+fn a_shorter_ack_deadline_applies_to_later_deliveries() {
     let (mut bench, _) = Bench::with(&[5, 6], 1, 0);
     bench.input(Input::Configure(Config { ack_deadline: ACK_DEADLINE / 3, ..Config::default() }));
     bench.input(Input::Credit { consumer: A, events: 9 });

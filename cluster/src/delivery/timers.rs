@@ -6,19 +6,20 @@ use std::time::Instant;
 use crate::rng::SeededRng;
 
 /// An event: (partition, offset).
-pub(super) type Place = (u32, u64);
+pub(super) type Place/*=>EventPosition*/ = (u32, u64);
 
-/// When events are given out again. Entries whose event has moved on meanwhile are passed over by whoever asks.
+/// The times at which events are redelivered. An entry stays when its event changes phase, so callers must skip stale
+/// ones.
 #[derive(Debug)]
 pub(super) struct Timers {
-    /// Ack deadlines, in order. Mostly they come so, since all wait equally long.
+    /// Ack deadlines, sorted. They are usually added in order, because all events have the same timeout.
     deadlines: VecDeque<(Instant, Place)>,
     /// Nacked events.
     backoffs: BTreeSet<(Instant, Place)>,
     rng: SeededRng,
 }
 
-/// Stale deadlines kept before they are swept out.
+/// The number of stale deadlines that is always tolerated before a sweep.
 const STALE_MAX: usize = 1_024;
 
 impl Timers {
@@ -28,10 +29,10 @@ impl Timers {
 
     pub(super) fn deadline(&mut self, at: Instant, place: Place) {
         match self.deadlines.back() {
-            // The group's ack deadline was cut.
+            // The group's ack deadline was shortened.
             Some((last, _)) if *last > at => {
-                let place_of = self.deadlines.partition_point(|(other, _)| *other <= at);
-                self.deadlines.insert(place_of, (at, place));
+                let index = self.deadlines.partition_point(|(other, _)| *other <= at);
+                self.deadlines.insert(index, (at, place));
             }
             _ => self.deadlines.push_back((at, place)),
         }
@@ -46,7 +47,7 @@ impl Timers {
         self.deadlines.pop_front_if(|(at, _)| *at <= now)
     }
 
-    /// The next backoff that is over.
+    /// Removes the next backoff that has elapsed.
     pub(super) fn pop_backoff(&mut self, now: Instant) -> Option<(Instant, Place)> {
         if self.backoffs.first()?.0 > now {
             return None;
@@ -54,8 +55,9 @@ impl Timers {
         self.backoffs.pop_first()
     }
 
-    /// Throws away deadlines of events that are no longer in flight: at the front always, so that nobody wakes for
-    /// them; elsewhere once they are more than those `in_flight`, so that memory is bounded.
+    /// Discards the deadlines of events that are not in flight. Those at the front are always discarded, to avoid
+    /// needless wake-ups. The rest are discarded once they outnumber `in_flight` by more than `STALE_MAX`, to bound
+    /// memory.
     pub(super) fn sweep(&mut self, in_flight: usize, live: impl Fn(Instant, Place) -> bool) {
         while self.deadlines.pop_front_if(|(at, place)| !live(*at, *place)).is_some() {}
         if self.deadlines.len() > 2 * in_flight + STALE_MAX {

@@ -1,11 +1,11 @@
-//! What becomes of events that a partition lets go, or that somebody skips, while a group is on its way through them.
+//! Tests of events that are deleted or skipped while a group is consuming them.
 
 use super::*;
 
 const EPOCH: Epoch = Epoch(3);
 const A: ConsumerId = ConsumerId(1);
 
-/// A dispatcher with partition 0 open at a cursor, and what it does with an input.
+/// A dispatcher with partition 0 open at a cursor.
 struct Bench(Dispatcher);
 
 impl Bench {
@@ -19,7 +19,7 @@ impl Bench {
         bench
     }
 
-    /// The second event was skipped behind the first of its key, which a consumer has, and both have stepped aside.
+    /// Event 0 is in flight, event 1 of the same key is skipped, and both are set aside.
     fn aside() -> Bench {
         let mut bench = Bench::with(Config { lookahead_events: 2, ..Config::default() }, Cursor::default());
         bench.join(9);
@@ -58,7 +58,7 @@ fn deliver(offsets: &[u64]) -> Effect {
 }
 
 #[test]
-fn a_group_that_is_behind_goes_on_at_the_start() {
+fn a_lagging_group_resumes_at_the_first_retained_offset() {
     let mut bench = Bench::at(Cursor::default());
     assert_eq!(bench.join(2), [Effect::WantMore { partition: 0, from: 0 }]);
     assert_eq!(bench.trim(50), [Effect::WantMore { partition: 0, from: 50 }]);
@@ -67,21 +67,21 @@ fn a_group_that_is_behind_goes_on_at_the_start() {
 }
 
 #[test]
-fn what_waits_for_an_event_that_goes_is_given_out() {
+fn a_trim_releases_events_that_wait_behind_deleted_ones() {
     let mut bench = Bench::at(Cursor::default());
     bench.join(4);
     assert_eq!(bench.events(0, &[9, 9, 9, 9]).first(), Some(&deliver(&[0])), "one of a key at a time");
     let effects = bench.trim(2);
     assert_eq!(effects.first(), Some(&deliver(&[2])));
     assert_eq!(bench.0.in_flight(), 1);
-    // Its consumer may still say that it has handled the first.
+    // The consumer may still ack the deleted event.
     let ranges = vec![OffsetRange { partition: 0, epoch: EPOCH, dispatch: 0, first: 0, last: 0 }];
     let effects = bench.input(Input::Ack { consumer: A, token: 1, ranges });
     assert_eq!(effects.first(), Some(&Effect::Ack { token: 1, propose: Vec::new(), refused: Vec::new() }));
 }
 
 #[test]
-fn what_is_gone_is_not_given_out_once_more() {
+fn a_trim_cancels_redeliveries() {
     let mut bench = Bench::at(Cursor::at(10));
     let failures = Failures { count: 0, due: crate::origin() };
     for offset in [1, 7] {
@@ -92,7 +92,7 @@ fn what_is_gone_is_not_given_out_once_more() {
 }
 
 #[test]
-fn what_is_skipped_before_it_is_looked_at_is_not_given_out() {
+fn events_skipped_beyond_the_window_are_not_delivered() {
     let mut bench = Bench::at(Cursor::default());
     bench.skip(1, 2);
     bench.join(9);
@@ -100,7 +100,7 @@ fn what_is_skipped_before_it_is_looked_at_is_not_given_out() {
 }
 
 #[test]
-fn what_was_skipped_and_stepped_aside_goes_with_the_one_before_it() {
+fn a_skipped_set_aside_event_is_removed_with_its_predecessor() {
     let mut bench = Bench::aside();
     bench.trim(2);
     assert_eq!((bench.0.looked_at(), bench.0.in_flight()), (1, 1));
@@ -118,7 +118,7 @@ fn pass(ranges: &[(u64, u64)]) -> Effect {
 }
 
 #[test]
-fn offsets_without_an_event_are_passed_however_many_they_are() {
+fn skips_gaps_of_any_length() {
     const MANY: u64 = 1 << 40;
     let mut bench = Bench::at(Cursor::default());
     bench.join(9);
@@ -131,14 +131,14 @@ fn offsets_without_an_event_are_passed_however_many_they_are() {
 }
 
 #[test]
-fn what_was_handled_under_the_last_owner_and_is_gone_counts_once_that_is_committed() {
+fn a_stale_ack_of_a_deleted_event_succeeds_only_after_the_commit() {
     let mut bench = Bench::at(Cursor::default());
     bench.join(9);
     let events = vec![Outline { gone: 5, ..outlines(&[0])[0] }];
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }).first(), Some(&pass(&[(0, 4)])));
     let range = OffsetRange { partition: 0, epoch: Epoch(2), dispatch: 0, first: 3, last: 3 };
     let ack = || Input::Ack { consumer: A, token: 1, ranges: vec![range] };
-    // The next owner may still have the event, and not know of the ack.
+    // The next leader may still have the event, and would not know of the ack.
     let refused = vec![RefusedRange { range, reason: RefusedBecause::StaleEpoch }];
     assert_eq!(bench.input(ack()), [Effect::Ack { token: 1, propose: Vec::new(), refused }]);
     bench.skip(0, 4);
@@ -146,10 +146,10 @@ fn what_was_handled_under_the_last_owner_and_is_gone_counts_once_that_is_committ
 }
 
 #[test]
-fn an_event_that_cannot_be_given_out_any_more_costs_its_consumer_nothing() {
+fn a_missing_event_refunds_its_credit() {
     let mut bench = Bench::at(Cursor::default());
     bench.join(1);
     assert_eq!(bench.events(0, &[9, 9]), [deliver(&[0])]);
     assert_eq!(bench.input(Input::Missing { partition: 0, offset: 0 }), [pass(&[(0, 0)]), deliver(&[1])]);
-    assert_eq!(bench.input(Input::Missing { partition: 0, offset: 0 }), [], "that is known");
+    assert_eq!(bench.input(Input::Missing { partition: 0, offset: 0 }), [], "a repeated report is ignored");
 }

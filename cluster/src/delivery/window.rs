@@ -1,4 +1,4 @@
-//! The events of one partition that are looked at, and the lanes of their keys.
+//! The window of tracked events of one partition, and its per-key queues.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -6,54 +6,56 @@ use std::time::Instant;
 use super::{Config, ConsumerId, Failures, Outline, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
 use crate::shard::Cursor;
 
-/// The events of one partition from the first whose ack is not committed, as far as they are looked at.
+/// The tracked events of one partition, starting at the first whose ack is not committed.
 ///
-/// Events of one key form a lane, linked by `next`: its first is ready or given out, the others wait. Events that take long step
-/// aside when the window is full, so that they hold up no other key.
+/// The events of a key form a queue, linked by `next`. Only its head can be delivered, and the others wait. When the
+/// window is full, slow events are set aside so that they do not block other keys.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// What was given out under a lesser number is void.
+    /// Deliveries with a lower dispatch number are stale.
     dispatch: u32,
-    /// Offset of the first slot; all before is committed, `passed` or aside.
+    /// The offset of the first slot. Every earlier offset is committed, in `pending_gaps`, or in `aside`.
     base: u64,
-    /// Offsets without an event that were gone past while nothing was looked at, first and last, until that is committed.
-    passed: Vec<(u64, u64)>,
+    /// Inclusive ranges of deleted offsets that were skipped while the window was empty, and whose acks are not yet
+    /// committed.
+    passed/*=>pending_gaps*/: Vec<(u64, u64)>,
     slots: VecDeque<Slot>,
-    /// Events before `base` that are not done, and committed ones that link others of their key.
+    /// Unfinished events before `base`, and committed ones that still link a key's queue.
     aside: BTreeMap<u64, Slot>,
-    /// Key hash to the offset of the lane's last event. Never iterated.
-    lanes: BTreeMap<u64, u64>,
-    /// What was acked when the epoch began, or since then before it was looked at.
+    /// The offset of the last event in each key's queue, by key hash. Never iterated.
+    lanes/*=>key_tails*/: BTreeMap<u64, u64>,
+    /// The offsets that were acked before they entered the window: in earlier epochs, or by a commit in this one.
     acked_before: Cursor,
-    /// What had failed when the epoch began, as far as it is not looked at yet.
+    /// Failures from earlier epochs, for events that have not yet entered the window.
     failed_before: BTreeMap<u64, Failures>,
-    /// Acked events that are given out once more. They are in no lane.
+    /// Acked events that are being redelivered. They are not in any key's queue.
     redelivered: BTreeMap<u64, Slot>,
     in_flight: usize,
-    /// `WantMore` was said and not answered.
+    /// Whether a `WantMore` is outstanding.
     pub(super) wanted: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     key_hash: u64,
-    /// What it takes of a consumer's room.
+    /// The byte credit that the event uses.
     bytes: u32,
-    /// From then on it is given to nobody any more.
+    /// When its time to live ends.
     expires: Option<Instant>,
     /// The next event of its key.
     next: Option<u64>,
-    /// One of its key is before it and not done: `next` of that, or of one between, leads here.
+    /// Whether an unfinished event of its key precedes it. A chain of `next` links then leads here, so the slot must be
+    /// kept.
     behind: bool,
     /// Deliveries so far.
     attempt: u32,
-    /// Those that failed: nacked, past their deadline, or lost with their consumer.
+    /// Failed deliveries: nacked, past their deadline, or lost with their consumer.
     failures: u32,
     blame: Blame,
     phase: Phase,
 }
 
-/// What is known about an event's part in crashes and missed deadlines.
+/// An event's part in crashes and missed deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Blame {
     /// Its last failure was a crash or a missed deadline.
@@ -72,25 +74,25 @@ impl Blame {
     }
 }
 
-/// Where an event is on its way.
+/// The delivery state of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Behind another of its key.
+    /// Blocked by an earlier event of its key.
     Waiting,
-    /// To be given out.
+    /// Can be delivered.
     Ready,
-    /// Given out.
+    /// Delivered to this consumer, with this ack deadline.
     InFlight(ConsumerId, Instant),
-    /// Nacked, until then.
+    /// Failed, and not redelivered before this time.
     Backoff(Instant),
-    /// Its ack has come.
+    /// Acked, parked, skipped or expired, but not yet committed.
     Acked,
     /// Its ack is committed.
     Committed,
 }
 
 impl Slot {
-    /// Of an offset that holds no event any more.
+    /// The slot of a deleted offset.
     const EMPTY: Slot = Slot {
         key_hash: 0,
         bytes: 0,
@@ -103,8 +105,8 @@ impl Slot {
         phase: Phase::Acked,
     };
 
-    /// Nobody needs it any more.
-    fn is_over(&self) -> bool {
+    /// Whether the slot can be dropped.
+    fn is_over/*=>is_removable*/(&self) -> bool {
         self.phase == Phase::Committed && !self.behind
     }
 }
@@ -126,23 +128,22 @@ impl Window {
         }
     }
 
-    /// The number from which on deliveries count.
+    /// Returns the lowest dispatch number that is not stale.
     pub(super) fn dispatch(&self) -> u32 {
         self.dispatch
     }
 
-    /// Offset after the last slot: the next that is wanted.
+    /// Returns the offset after the last slot, which is the next to request.
     pub(super) fn next_offset(&self) -> u64 {
         self.base + self.slots.len() as u64
     }
 
-    /// The first offset of which it has to be looked whether its ack is committed: before it those of all are, but for those of
-    /// `set_aside`.
-    pub(super) fn unsure_from(&self) -> u64 {
+    /// Returns the offset below which all acks are committed, except those of the events in `set_aside`.
+    pub(super) fn unsure_from/*=>committed_below*/(&self) -> u64 {
         self.passed.first().map_or(self.base, |(first, _)| *first)
     }
 
-    /// Offsets within first..=last of events that have stepped aside, in order.
+    /// Returns the set-aside offsets within first..=last, in order.
     pub(super) fn set_aside(&self, first: u64, last: u64) -> impl Iterator<Item = u64> {
         let within = (first <= last).then(|| self.aside.range(first..=last));
         within.into_iter().flatten().map(|(offset, _)| *offset)
@@ -156,28 +157,26 @@ impl Window {
         }
     }
 
-    /// Whether an offset was gone past, and that is not committed.
-    fn is_passed(&self, offset: u64) -> bool {
+    fn is_passed/*=>is_in_pending_gap*/(&self, offset: u64) -> bool {
         let at = self.passed.partition_point(|(_, last)| *last < offset);
         self.passed.get(at).is_some_and(|(first, _)| *first <= offset)
     }
 
-    /// Events looked at.
+    /// Returns the number of tracked events.
     pub(super) fn len(&self) -> usize {
         self.slots.len() + self.aside.len() + self.redelivered.len()
     }
 
-    /// How many more events may be looked at.
-    pub(super) fn room(&self, config: &Config) -> usize {
+    /// Returns the number of events that can still enter the window.
+    pub(super) fn room/*=>free_slots*/(&self, config: &Config) -> usize {
         config.lookahead_events.saturating_sub(self.slots.len())
     }
 
-    /// No more events may step aside, and there is no room for `wanted` others.
+    /// Whether fewer than `wanted` slots are free and no more events can be set aside.
     pub(super) fn is_stalled(&self, wanted: usize, config: &Config) -> bool {
         self.aside.len() >= config.aside_events && self.room(config) < wanted
     }
 
-    /// Events that are out.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
@@ -206,17 +205,18 @@ impl Window {
         self.slots.get(usize::try_from(offset.checked_sub(self.base)?).ok()?)
     }
 
-    /// Goes on at `start`, unless it is past that. All that is looked at before is committed.
+    /// Advances the window to `start`, unless it is already there. All slots before `start` must be committed.
     pub(super) fn begin_at(&mut self, start: u64) {
         self.failed_before = self.failed_before.split_off(&start);
         if self.base < start {
-            assert!(self.slots.is_empty(), "what was committed is gone");
+            assert!(self.slots.is_empty(), "committed slots have been removed");
             (self.base, self.wanted) = (start, false);
         }
     }
 
-    /// The acks of first..=last are committed: what is not looked at yet is given to nobody.
-    pub(super) fn pass_over(&mut self, first: u64, last: u64) {
+    /// Records that the acks of first..=last are committed, so that offsets beyond the window are not delivered when
+    /// they enter it.
+    pub(super) fn pass_over/*=>record_committed*/(&mut self, first: u64, last: u64) {
         self.passed.retain(|passed| passed.0 < first || last < passed.1);
         let first = first.max(self.next_offset());
         if first <= last && first < REDRIVE_OFFSETS_FROM {
@@ -224,9 +224,10 @@ impl Window {
         }
     }
 
-    /// Takes events that follow the last slot while there is room. `first` gets those that begin a lane, which are ready or
-    /// wait for their next try, and those that are skipped: they count as acked. Returns the offsets without an event that it has
-    /// come past, first and last: they do, too.
+    /// Appends the events that follow the last slot, while slots are free.
+    ///
+    /// Calls `first` for each event that heads its key's queue (`Ready` or `Backoff`), and for each that the filter
+    /// excludes (`Acked`). Returns the inclusive ranges of deleted offsets that it skipped, which also count as acked.
     pub(super) fn extend(
         &mut self,
         now: Instant,
@@ -235,12 +236,12 @@ impl Window {
         config: &Config,
         mut first: impl FnMut(u64, Phase),
     ) -> Vec<(u64, u64)> {
-        let mut place = base;
+        let mut position = base;
         let mut passed = Vec::new();
         for Outline { gone, key_hash, bytes, expires, skipped } in events.iter().copied() {
-            let before = place;
-            let offset = place + gone;
-            place = offset + 1;
+            let before = position;
+            let offset = position + gone;
+            position = offset + 1;
             if offset < self.next_offset() {
                 continue;
             }
@@ -255,7 +256,7 @@ impl Window {
             let failed = self.failed_before.remove(&offset);
             let failures = failed.map_or(0, |failed| failed.count);
             let entered = match skipped && !self.acked_before.contains(offset) {
-                // It is in no lane, and holds nothing up.
+                // A filtered event joins no key's queue, so it blocks nothing.
                 true => Phase::Acked,
                 false => self.enter(offset, key_hash),
             };
@@ -275,9 +276,9 @@ impl Window {
         passed
     }
 
-    /// Goes past offsets that hold no event any more, up to `end`: all at once if nothing is looked at, or as many as there is room for.
-    /// Returns the first and the last of them.
-    fn go_past(&mut self, end: u64, config: &Config) -> Option<(u64, u64)> {
+    /// Skips deleted offsets up to `end`: all at once if the window is empty, and otherwise as many as there are free
+    /// slots. Returns the inclusive range that was skipped.
+    fn go_past/*=>skip_gap*/(&mut self, end: u64, config: &Config) -> Option<(u64, u64)> {
         let first = self.next_offset();
         if self.slots.is_empty() {
             if first < end {
@@ -293,7 +294,8 @@ impl Window {
         passed
     }
 
-    /// Takes an acked event that is given out once more; returns its phase. `None` if it is here already, or too many are.
+    /// Adds an acked event for redelivery and returns its phase. Returns `None` if it was already added or the limit is
+    /// reached.
     pub(super) fn redeliver(
         &mut self,
         now: Instant,
@@ -316,7 +318,7 @@ impl Window {
         Some(phase)
     }
 
-    fn enter(&mut self, offset: u64, key_hash: u64) -> Phase {
+    fn enter/*=>enqueue*/(&mut self, offset: u64, key_hash: u64) -> Phase {
         if self.acked_before.contains(offset) {
             return Phase::Committed;
         }
@@ -332,16 +334,16 @@ impl Window {
         }
     }
 
-    /// Gives a ready event out; returns which attempt this is, and its bytes.
+    /// Marks a ready event as in flight. Returns its attempt number and its size in bytes.
     pub(super) fn deliver(&mut self, offset: u64, consumer: ConsumerId, deadline: Instant) -> (u32, u32) {
         let was = self.change(offset, Phase::InFlight(consumer, deadline));
-        assert_eq!(was, Phase::Ready, "only what is ready is given out");
+        assert_eq!(was, Phase::Ready, "only ready events are delivered");
         let slot = self.slot(offset);
         slot.attempt = slot.attempt.saturating_add(1);
         (slot.attempt, slot.bytes)
     }
 
-    /// Takes back the attempt of a delivery that nobody has looked at.
+    /// Reverts the attempt count of a delivery that the consumer released.
     pub(super) fn uncount_attempt(&mut self, offset: u64) {
         let slot = self.slot(offset);
         slot.attempt = slot.attempt.saturating_sub(1);
@@ -362,25 +364,25 @@ impl Window {
         slots.any(|slot| slot.blame.is_suspect && !matches!(slot.phase, Phase::Acked | Phase::Committed))
     }
 
-    /// Moves an event that is in flight or backing off. Its lane stays where it is.
+    /// Changes the phase of an event that is in flight or backing off. Its key stays blocked.
     pub(super) fn set(&mut self, offset: u64, phase: Phase) {
         let was = self.change(offset, phase);
-        assert!(matches!(was, Phase::InFlight(..) | Phase::Backoff(_)), "it is out");
+        assert!(matches!(was, Phase::InFlight(..) | Phase::Backoff(_)), "the event is in flight or backing off");
     }
 
-    /// The delivery of an event has failed; returns how many have.
-    pub(super) fn failed(&mut self, offset: u64) -> u32 {
+    /// Counts a failed delivery, and returns the event's total.
+    pub(super) fn failed/*=>count_failure*/(&mut self, offset: u64) -> u32 {
         let slot = self.slot(offset);
         slot.failures = slot.failures.saturating_add(1);
         slot.failures
     }
 
-    /// Whether an event's time to live is over. What is given out once more has none.
-    pub(super) fn is_over(&mut self, offset: u64, now: Instant) -> bool {
+    /// Whether an event's time to live has ended. A redelivered acked event never expires.
+    pub(super) fn is_over/*=>is_expired*/(&mut self, offset: u64, now: Instant) -> bool {
         self.slot(offset).expires.is_some_and(|expires| expires <= now)
     }
 
-    /// What an event takes of a consumer's room.
+    /// Returns the byte credit that an event uses.
     pub(super) fn bytes(&mut self, offset: u64) -> u32 {
         self.slot(offset).bytes
     }
@@ -390,7 +392,7 @@ impl Window {
         self.slot(offset).failures
     }
 
-    /// What a consumer has in flight.
+    /// Returns the offsets that are in flight for a consumer.
     pub(super) fn held_by(&self, consumer: ConsumerId) -> Vec<u64> {
         let slots = (self.base..).zip(&self.slots);
         let all = self.redelivered.iter().chain(&self.aside).map(|(offset, slot)| (*offset, slot)).chain(slots);
@@ -401,13 +403,14 @@ impl Window {
         all.filter_map(held).collect()
     }
 
-    /// An event is handled: `phase` is `Acked` or `Committed`. Returns the next of its key, which is ready now.
+    /// Moves an event to `phase`, which is `Acked` or `Committed`. Returns the next event of its key, if that becomes
+    /// ready.
     pub(super) fn finish(&mut self, offset: u64, phase: Phase) -> Option<u64> {
         let was = self.change(offset, phase);
         let next = match was {
-            // It has let its lane go on already, or the one before it will.
+            // The event has already released its successor, or its predecessor will.
             Phase::Acked | Phase::Committed | Phase::Waiting => None,
-            // What is given out once more is in no lane.
+            // A redelivered acked event is not in any key's queue.
             _ if self.redelivered.contains_key(&offset) => None,
             Phase::Ready | Phase::InFlight(..) | Phase::Backoff(_) => self.release(offset),
         };
@@ -437,17 +440,18 @@ impl Window {
         }
     }
 
-    /// Makes room for `wanted` more events if it can: those at the front that take long step aside.
-    pub(super) fn make_room(&mut self, wanted: usize, config: &Config) {
-        // A committed event that waited behind one of its key may be free by now. Set aside, it would stay for good.
+    /// Tries to free `wanted` slots by setting aside the slow events at the front.
+    pub(super) fn make_room/*=>set_aside_slow_events*/(&mut self, wanted: usize, config: &Config) {
+        // A committed event that waited behind another of its key may have become removable. If it were set aside, it
+        // would never be removed.
         self.trim_slots();
-        // What is acked goes by itself in a moment.
+        // An acked event is removed as soon as its ack is committed.
         let takes_long = |slot: &mut Slot| slot.phase != Phase::Acked;
         while self.room(config) < wanted
             && self.aside.len() < config.aside_events
             && let Some(slot) = self.slots.pop_front_if(takes_long)
         {
-            assert!(!slot.is_over(), "only what is still needed steps aside");
+            assert!(!slot.is_over(), "removable slots are never set aside");
             self.aside.insert(self.base, slot);
             self.base += 1;
             self.trim_slots();
@@ -458,7 +462,7 @@ impl Window {
     pub(super) fn trim(&mut self) {
         self.trim_slots();
         self.redelivered.retain(|_, slot| slot.phase != Phase::Committed);
-        assert!(self.in_flight <= self.len(), "what is out has a slot");
+        assert!(self.in_flight <= self.len(), "every event in flight has a slot");
     }
 
     fn trim_slots(&mut self) {
@@ -467,7 +471,7 @@ impl Window {
         }
     }
 
-    /// Changes an event's phase; returns the one before.
+    /// Sets an event's phase, and returns the previous one.
     fn change(&mut self, offset: u64, phase: Phase) -> Phase {
         let was = std::mem::replace(&mut self.slot(offset).phase, phase);
         self.in_flight += usize::from(matches!(phase, Phase::InFlight(..)));
@@ -482,10 +486,10 @@ impl Window {
         }
     }
 
-    /// The slot that an event has among the others of its key, also while it is given out once more.
-    fn in_lane(&mut self, offset: u64) -> &mut Slot {
+    /// Returns an event's slot in its key's queue, ignoring any slot in `redelivered`.
+    fn in_lane/*=>queue_slot*/(&mut self, offset: u64) -> &mut Slot {
         if offset < self.base {
-            return self.aside.get_mut(&offset).expect("what is not done, or leads to others, is kept");
+            return self.aside.get_mut(&offset).expect("unfinished and linking slots are kept");
         }
         let index = offset.checked_sub(self.base).and_then(|index| usize::try_from(index).ok());
         index.and_then(|index| self.slots.get_mut(index)).expect("the offset was clipped, or looked up, before")

@@ -1,12 +1,11 @@
-//! Forwarding of publishes: which batches are on their way to the owner of their partition, what is sent again, and in
-//! which order.
+//! Forwarding of publishes to the leader (the owner) of their partition: ordering, pipelining and retries.
 //!
-//! One [`Window`] is for the batches that one publish stream has for one partition. Batches are sent in order, a bounded
-//! number at a time. When one has to be sent again, nothing more is sent until all that are under way have answered; then,
-//! after a pause, all that have no answer go again, in order.
+//! One [`Window`] holds the batches of one publish stream for one partition. It sends them in order, with at most
+//! [`IN_FLIGHT_MAX`] in flight. When a batch must be retried, sending stops until every attempt in flight has ended.
+//! After a backoff, all batches without a result are then sent again, in order.
 //!
-//! **What may be sent twice.** A batch with a producer's sequence is stored at most once however often it is sent, as long
-//! as its shard remembers it. Any other is sent again only after an answer that says that it was not stored.
+//! **Safe retries.** A batch with a producer's sequence numbers is stored at most once however often it is sent, as
+//! long as its shard remembers it. Any other batch is retried only after an error which proves that it was not stored.
 
 mod window;
 
@@ -23,12 +22,12 @@ use crate::ids::NodeId;
 use crate::shard::PRODUCER_BATCHES_KEPT;
 use crate::view::Owner;
 
-/// Batches from the first without an answer to the last that is sent, those answered in between included. Shards remember
-/// as many per producer, so one that is sent again is known.
+/// Maximum span from the oldest batch without a result to the newest one sent, including completed batches in between.
+/// A shard remembers this many batches per producer, so it recognizes any retry.
 pub const IN_FLIGHT_MAX: usize = PRODUCER_BATCHES_KEPT;
 
-/// Between two tries to reach an owner, of publishes and of deliveries: 20 ms at first and 100 ms at most, each with up to a
-/// quarter more or less.
+/// The backoff between attempts to reach a leader, for publishes and deliveries: 20 ms at first and 100 ms at most,
+/// each ±25%.
 pub const BACKOFF: Backoff = Backoff {
     first: std::time::Duration::from_millis(25),
     factor: 2,
@@ -36,67 +35,66 @@ pub const BACKOFF: Backoff = Backoff {
     jitter: 0.4,
 };
 
-/// A packed batch of events. `T` is what its publisher knows it by.
+/// A packed batch of events. `T` identifies it to its publisher.
 #[derive(Clone, Debug)]
 pub struct Batch<T> {
-    /// As it is stored.
+    /// The batch in its stored format.
     pub packed: Bytes,
     /// The producer and the number of sequence numbers, if the batch skips events. Otherwise the header of `packed` has them.
     pub span: Option<(Producer, u32)>,
-    /// What its publisher waits for.
+    /// The acknowledgement level that the publisher waits for.
     pub ack: Ack,
-    /// It is tried until then.
+    /// Retries stop at this time.
     pub deadline: Instant,
-    /// Given back with its answer.
+    /// Returned with the batch's result.
     pub tag: T,
 }
 
-/// What has happened. Only `Tick` has batches sent, so that what happens together is looked at together.
+/// An input to [`Window::handle`]. Only `Tick` sends batches, so that simultaneous inputs are considered together.
 #[derive(Clone, Debug)]
 pub enum Input<T> {
-    /// A batch is to be published, after all those before it. How many are taken is up to whoever brings them.
+    /// Queues a batch behind all earlier ones. The caller must limit the number of queued batches.
     Publish(Batch<T>),
-    /// The view has changed, and this is the owner that it shows.
+    /// The cluster view changed, and shows this leader.
     View(Owner),
     /// An attempt has ended. Each ends once.
     Ended {
         /// As in `Effect::Send`.
         attempt: u64,
-        /// The receipt, or why there is none.
+        /// The receipt or the error.
         outcome: Result<Receipt, Error>,
-        /// A random number from 0 to 1, for the pause before the next try.
+        /// A random number from 0 to 1, for the jitter of the backoff.
         roll: f64,
     },
-    /// Time has passed, or what has happened at this moment has all been told.
+    /// Sends and expires batches. Needed at [`Window::next_deadline`], and after each group of other inputs.
     Tick,
 }
 
-/// What is to be done.
+/// An action for the caller.
 #[derive(Clone, Debug)]
 pub enum Effect<T> {
-    /// Send a batch, after those of the effects before it; then say by [`Window::sent`] where it went.
+    /// Send a batch, after those of earlier effects. Then report its destination with [`Window::sent`].
     Send {
-        /// Counts the sends of this window.
+        /// Identifies this attempt within the window.
         attempt: u64,
-        /// As it was given.
         packed: Bytes,
-        /// As it was given.
         ack: Ack,
-        /// As it was given: the attempt ends then, or before.
+        /// The batch's deadline. The attempt must end by then.
         deadline: Instant,
-        /// Whom to send it to instead of the owner that the view shows.
+        /// A destination that overrides the leader in the view.
         redirect: Option<Redirect>,
     },
-    /// A batch has its answer. Each batch gets one.
-    Answer(T, Result<Receipt, Error>),
+    /// The final result of a batch. Each batch gets exactly one.
+    Answer/*=>Respond*/(T, Result<Receipt, Error>),
 }
 
-/// Whom to ask instead of the owner that the view shows.
+/// A leader named by a rejection, which overrides the leader in the view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// What the view showed when the refusal came. If it shows another owner now, that one is right.
-    pub believed: Option<Owner>,
-    /// The owner that the refusal named.
+    /// The leader that the view showed for the latest send before the rejection. If the view shows another one, ignore
+    /// the redirect.
+    pub believed/*=>view_owner*/: Option<Owner>,
+    /// The leader that the rejection named.
     pub to: NodeId,
 }
 

@@ -1,5 +1,5 @@
-//! A publisher's window through lost answers, failovers and late messages, against the promises. The world is a log, an owner
-//! that knows the last batches of the producer, and messages under way.
+//! A model test of a publisher's window under lost responses, failovers and late messages. The model has a log, a
+//! leader that remembers the producer's latest batches, and messages in transit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,25 +14,25 @@ use crate::ids::Epoch;
 
 const NODES: u64 = 3;
 const FIRST: Owner = Owner { node: NodeId(1), epoch: Epoch(1) };
-/// Rounds within which all is answered once the faults are over: more than there can be batches.
+/// The rounds within which every batch must complete once faults stop. Exceeds the possible number of batches.
 const ROUNDS_MAX: usize = 2_000;
 
 #[derive(Clone, Debug)]
 enum Step {
     Publish(usize),
-    /// The oldest message to a node comes to it.
+    /// The oldest message to a node arrives.
     Arrive(u64),
-    /// The n-th of the answers that wait comes back.
+    /// The n-th pending response arrives.
     Answer(usize),
-    /// Nobody waits any longer for the n-th attempt. Its message may still arrive.
-    GiveUp(usize),
-    /// A link is lost, with all that was on it.
+    /// The n-th attempt times out. Its message may still arrive.
+    GiveUp/*=>TimeOut*/(usize),
+    /// A link is lost, with all messages on it.
     Cut(u64),
     /// Another node owns the partition.
     Elect(u64),
-    /// The view shows the owner that there is; or it has changed in other things.
+    /// The view changes. If true, it shows the current leader.
     View(bool),
-    /// The owner has no room for the next batch.
+    /// The leader rejects the next batch as overloaded.
     Overload,
     Wait(u64),
 }
@@ -60,7 +60,7 @@ struct Message {
     to: u64,
 }
 
-/// What became of a batch that was given to the window once.
+/// The result of one publish of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Open,
@@ -73,18 +73,18 @@ enum Fate {
 struct World {
     window: Window<usize>,
     now: Instant,
-    /// With a producer's numbers.
+    /// Whether batches have sequence numbers.
     numbered: bool,
-    /// What was given to the window: the bytes, the batch's number, and what became of it.
+    /// The bytes, batch number and result of each publish.
     publishes: Vec<(Bytes, u64, Fate)>,
     /// Batches that were ever published.
     batches: u64,
-    /// What is stored, by its number.
+    /// The numbers of the stored batches.
     log: Vec<u64>,
     owner: Owner,
     shown: Option<Owner>,
     overloaded: bool,
-    under_way: Vec<Message>,
+    under_way/*=>in_transit*/: Vec<Message>,
     /// Attempts that the window waits for.
     awaited: BTreeMap<u64, usize>,
     answers: Vec<(u64, Result<Receipt, Error>)>,
@@ -155,14 +155,14 @@ impl World {
         self.input(Input::Publish(Batch { packed, span: None, ack: Ack::Committed, deadline, tag }));
     }
 
-    /// Once all is answered, a client that numbers its batches goes on with what is missing.
+    /// Once every batch has a result, a client with sequence numbers republishes those that are not stored.
     fn publish_again(&mut self) {
         if self.numbered && self.window.is_empty() {
             (self.log.len() as u64..self.batches).for_each(|number| self.publish(number));
         }
     }
 
-    /// The attempt's answer is on its way back, if anybody waits for it.
+    /// Queues an attempt's response, if the window still waits for it.
     fn answer(&mut self, attempt: u64, outcome: Result<Receipt, Error>) {
         if self.awaited.contains_key(&attempt) {
             self.answers.push((attempt, outcome));
@@ -181,7 +181,7 @@ impl World {
         self.answer(message.attempt, outcome);
     }
 
-    /// What the node says that a message has come to.
+    /// Returns the response of the node that receives a message.
     fn store(&mut self, message: Message) -> Result<Receipt, Error> {
         let number = self.publishes[message.publish].1;
         if message.to != self.owner.node.0 {
@@ -201,7 +201,7 @@ impl World {
         }
         assert!(self.numbered || !self.log.contains(&number), "{number} is stored twice");
         let newest = self.publishes.iter().rfind(|publish| publish.1 == number).map(|publish| publish.2);
-        assert_ne!(newest, Some(Fate::Refused), "{number} is stored, and its publisher was told that it is not");
+        assert_ne!(newest, Some(Fate::Refused), "{number} is stored, but was reported as rejected");
         self.log.push(number);
         Ok(Receipt::default())
     }
@@ -214,25 +214,25 @@ impl World {
             Effect::Answer(publish, outcome) => self.answered(publish, outcome),
         });
         let open = self.publishes.iter().filter(|(.., fate)| *fate == Fate::Open).count();
-        assert_eq!(self.window.len(), open, "it holds what has no answer, and nothing else");
+        assert_eq!(self.window.len(), open, "the window holds exactly the batches without a result");
     }
 
     fn send(&mut self, attempt: u64, packed: &Bytes, redirect: Option<Redirect>) {
         let publish = self.publishes.iter().position(|(bytes, ..)| bytes.as_ptr() == packed.as_ptr());
         let publish = publish.expect("it was published");
-        let believed = self.shown;
-        let to = redirect.filter(|redirect| redirect.believed == believed).map(|redirect| redirect.to);
-        let to = to.or(believed.map(|owner| owner.node));
-        self.window.sent(attempt, to, believed);
+        let view_owner = self.shown;
+        let to = redirect.filter(|redirect| redirect.believed == view_owner).map(|redirect| redirect.to);
+        let to = to.or(view_owner.map(|owner| owner.node));
+        self.window.sent(attempt, to, view_owner);
         let open = |earlier: &usize| self.publishes[*earlier].2 == Fate::Open;
         let first = (0..publish).find(open).unwrap_or(publish);
         assert!(publish - first < IN_FLIGHT_MAX, "{publish} is sent while {first} has no answer");
-        let passed_over = (first..publish).filter(open).find(|earlier| !self.awaited.values().any(|it| it == earlier));
-        assert_eq!(passed_over, None, "{publish} is sent before one that goes before it");
+        let skipped = (first..publish).filter(open).find(|earlier| !self.awaited.values().any(|it| it == earlier));
+        assert_eq!(skipped, None, "{publish} is sent before one that goes before it");
         self.awaited.insert(attempt, publish);
         match to {
             Some(to) => self.under_way.push(Message { attempt, publish, to: to.0 }),
-            None => self.answer(attempt, Err(error(ErrorCode::NoOwner, "nobody to ask"))),
+            None => self.answer(attempt, Err(error(ErrorCode::NoOwner, "no known leader"))),
         }
     }
 
@@ -252,7 +252,7 @@ impl World {
         }
     }
 
-    /// The faults are over: all is answered, and what is missing can be published again.
+    /// Stops the faults, and runs until every batch has a result and the missing ones are republished.
     fn settle(&mut self) {
         self.overloaded = false;
         for _ in 0..ROUNDS_MAX {
@@ -274,8 +274,8 @@ impl World {
 }
 
 proptest! {
-    /// With numbers all is stored once and in order, whatever is lost; without, nothing is stored twice. Whoever is told that
-    /// a batch is not stored can rely on it.
+    /// With sequence numbers, every batch is stored once and in order, despite losses. Without them, no batch is stored
+    /// twice. A batch that is reported as rejected is never stored.
     #[test]
     fn batches_are_stored_once_and_in_order(steps in proptest::collection::vec(step(), 1..150), numbered: bool) {
         let mut world = World::new(numbered);

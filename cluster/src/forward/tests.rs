@@ -1,4 +1,4 @@
-//! The window step by step.
+//! Step-by-step tests of the window.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Bench {
         bench
     }
 
-    /// A batch with its tag for a sequence, if it has one.
+    /// Publishes a batch. If it is idempotent, its tag is its sequence number.
     fn publish(&mut self, tag: u32, idempotent: bool) {
         let packed = packed(idempotent.then_some(u64::from(tag)));
         let batch = Batch { packed, span: None, ack: Ack::Committed, deadline: self.now + MS(10_000), tag };
@@ -51,7 +51,7 @@ impl Bench {
         effects
     }
 
-    /// Sends all that may be sent to `node`, which the view shows; returns the attempts.
+    /// Sends every sendable batch to `node`, which the view shows as leader. Returns the attempts.
     fn send(&mut self, node: u64) -> Vec<u64> {
         let effects = self.input(Input::Tick);
         let attempt = |effect| match effect {
@@ -63,12 +63,12 @@ impl Bench {
         attempts
     }
 
-    /// The answer of the attempt's batch, if that was all.
+    /// Ends an attempt. Returns the last batch result that this produces, if any.
     fn end(&mut self, attempt: u64, outcome: Outcome) -> Option<(u32, Outcome)> {
         answers(self.input(Input::Ended { attempt, outcome, roll: 0.5 })).pop()
     }
 
-    /// The same with the code only.
+    /// Like `end`, but returns only the error code.
     fn code(&mut self, attempt: u64, outcome: Outcome) -> Option<(u32, ErrorCode)> {
         self.end(attempt, outcome).map(|(tag, outcome)| (tag, outcome.expect_err("no receipt").code()))
     }
@@ -106,19 +106,19 @@ fn batches_are_sent_in_order_and_a_bounded_number() {
 }
 
 #[test]
-fn a_refused_batch_and_all_after_it_go_again_in_order_when_all_have_answered() {
+fn retries_a_rejected_batch_and_its_successors_in_order() {
     let mut bench = Bench::new(4, true);
     bench.send(1);
     assert_eq!(bench.end(0, ok()), stored(0));
     assert_eq!(bench.end(1, Err(not_owner(Some(NodeId(2)), "elsewhere"))), None);
-    assert_eq!(bench.end(2, gap()), None, "the gap is ours");
+    assert_eq!(bench.end(2, gap()), None, "the rejected batch caused the gap");
     bench.now += MS(1_000);
-    assert_eq!(bench.send(2), [], "one is still under way");
+    assert_eq!(bench.send(2), [], "one is still in flight");
     assert_eq!(bench.end(3, gap()), None);
     assert!(bench.window.next_deadline().is_some_and(|at| at <= bench.now));
     // Attempts 4, 5 and 6 are batches 1, 2 and 3.
     assert_eq!(bench.send(2), [4, 5, 6]);
-    // They arrive out of order: the ones after the first are tried again, alone a gap is a gap.
+    // They arrive out of order. A gap error is retried, unless no earlier batch was pending when the batch was sent.
     assert_eq!(bench.end(6, gap()), None);
     assert_eq!(bench.end(4, ok()), stored(1));
     assert_eq!(bench.end(5, ok()), stored(2));
@@ -128,7 +128,7 @@ fn a_refused_batch_and_all_after_it_go_again_in_order_when_all_have_answered() {
 }
 
 #[test]
-fn who_refuses_says_whom_to_ask() {
+fn a_rejection_redirects_to_the_named_owner() {
     let mut bench = Bench::new(1, true);
     bench.send(1);
     assert_eq!(bench.end(0, Err(not_owner(Some(NodeId(2)), "elsewhere"))), None);
@@ -150,22 +150,22 @@ fn an_unknown_outcome_is_tried_again_only_if_it_cannot_be_stored_twice() {
     bench.now += MS(11_000);
     let answers = answers(bench.input(Input::Tick));
     assert_eq!(answers.len(), 1);
-    let error = answers[0].1.clone().expect_err("its time is over");
+    let error = answers[0].1.clone().expect_err("its deadline has passed");
     assert_eq!((error.code(), error.retry()), (ErrorCode::OutcomeUnknown, Retry::IfIdempotent));
 }
 
 #[test]
-fn what_was_never_stored_may_be_sent_again_by_the_client() {
+fn a_batch_that_was_never_stored_fails_as_retryable() {
     let mut bench = Bench::new(1, true);
     bench.send(1);
     assert_eq!(bench.end(0, Err(not_owner(None, "elsewhere"))), None);
     bench.now += MS(11_000);
-    let error = answers(bench.input(Input::Tick)).remove(0).1.expect_err("its time is over");
+    let error = answers(bench.input(Input::Tick)).remove(0).1.expect_err("its deadline has passed");
     assert_eq!((error.code(), error.retry()), (ErrorCode::NotOwner, Retry::Same));
 }
 
 #[test]
-fn a_new_owner_takes_over_what_the_old_one_has_not_answered() {
+fn resends_pending_batches_to_a_new_owner() {
     let mut bench = Bench::new(2, true);
     bench.send(1);
     bench.input(Input::View(owner(1)));
@@ -217,9 +217,9 @@ fn pauses_grow_with_each_round_however_many_batches_it_has() {
 }
 
 #[test]
-fn gaps_behind_a_batch_that_failed_are_answered_with_it_and_may_be_sent_again_if_it_may() {
-    for (code, told) in [(ErrorCode::Overloaded, Retry::Same), (ErrorCode::TooLarge, Retry::Never)] {
-        let expected: Vec<(u32, Result<(), Retry>)> = (0..5).map(|tag| (tag, Err(told))).collect();
+fn gaps_behind_a_failed_batch_fail_with_it_and_share_its_retry_advice() {
+    for (code, advice) in [(ErrorCode::Overloaded, Retry::Same), (ErrorCode::TooLarge, Retry::Never)] {
+        let expected: Vec<(u32, Result<(), Retry>)> = (0..5).map(|tag| (tag, Err(advice))).collect();
         // The first fails before the others, between them, and after them.
         for order in [[0, 1, 2, 3, 4], [1, 2, 0, 3, 4], [4, 2, 3, 1, 0]] {
             let mut bench = Bench::new(5, true);
@@ -236,9 +236,9 @@ fn gaps_behind_a_batch_that_failed_are_answered_with_it_and_may_be_sent_again_if
     }
 }
 
-/// As one whose events do not fit their schema: the node refuses it before it is forwarded.
+/// For example, the node rejects a batch that violates its schema before it reaches the window.
 #[test]
-fn gaps_behind_a_batch_that_never_came_are_answered_at_once() {
+fn gaps_behind_a_missing_batch_fail_immediately() {
     let mut bench = Bench::new(2, true);
     [3, 4].into_iter().for_each(|tag| bench.publish(tag, true));
     assert_eq!(bench.send(1), [0, 1, 2, 3]);
@@ -250,7 +250,7 @@ fn gaps_behind_a_batch_that_never_came_are_answered_at_once() {
 }
 
 #[test]
-fn a_gap_says_nothing_of_an_attempt_that_may_still_arrive() {
+fn a_gap_after_an_unknown_outcome_stays_unknown() {
     let mut bench = Bench::new(2, true);
     bench.send(1);
     let late = || Err(outcome_unknown("no answer in time"));

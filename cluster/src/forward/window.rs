@@ -1,4 +1,4 @@
-//! The batches of one publish stream for one partition: what is sent, sent again and answered.
+//! Sends, retries and completes the batches of one publish stream for one partition.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,51 +11,51 @@ use crate::errors::{error, outcome_unknown};
 use crate::ids::NodeId;
 use crate::view::Owner;
 
-/// How long a batch waits for this node's link to an owner that lives. Then its publisher is told to go elsewhere; a link
-/// that has just broken comes back sooner, and an owner that has died is known to be dead by then.
+/// How long a batch waits for this node's link to a live leader before it fails, so that its publisher tries another
+/// node. A briefly broken link recovers sooner, and a dead leader is detected by then.
 const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The batches that one publish stream has for one partition and that have no answer yet.
+/// The batches of one publish stream for one partition that have no result yet.
 #[derive(Debug)]
 pub struct Window<T> {
     slots: VecDeque<Slot<T>>,
     next_number: u64,
     attempts: u64,
-    under_way: usize,
+    under_way/*=>in_flight*/: usize,
     retry_at: Option<Instant>,
-    /// Pauses since a batch was stored, or the owner has moved.
+    /// The number of backoffs since a batch was last stored or the leader changed.
     pauses: u32,
-    /// A node that a refusal named, while the view does not know better.
+    /// The leader that the latest rejection named.
     redirect: Option<Redirect>,
-    /// The owner that the view showed when a batch was sent last, and the node that it was sent to.
-    believed: Option<Owner>,
+    /// The leader that the view showed at the latest send. `tried` is the node that the batch was sent to.
+    believed/*=>view_owner*/: Option<Owner>,
     tried: Option<NodeId>,
-    /// A batch was answered with an error after which the client may send again, and none was stored since.
+    /// Whether a batch has failed with an error that lets the client retry, and none has been stored since.
     broken: bool,
 }
 
 #[derive(Debug)]
 struct Slot<T> {
     batch: Batch<T>,
-    /// Counts the batches of its window.
+    /// The batch's position in the order of publishing.
     number: u64,
-    /// Those that its producer gave it: it is stored at most once however often it is sent.
-    numbers: Option<Numbers>,
+    /// The producer's sequence numbers. With them, the batch is stored at most once however often it is sent.
+    numbers/*=>sequences*/: Option<Numbers>,
     state: State,
     /// When it was sent for the first time.
     sent_at: Option<Instant>,
-    /// An attempt's outcome is not known.
+    /// Whether the outcome of any attempt is unknown.
     maybe_stored: bool,
-    /// Nothing before it was under way when it was sent last: a gap is a gap.
+    /// Whether no earlier batch was pending at its latest send. If so, a `SEQUENCE_GAP` error is final.
     first: bool,
-    /// The batch before it was answered with an error, or never came here. A gap is this one's answer then, too.
+    /// Whether the preceding batch failed or never reached this window. If so, a `SEQUENCE_GAP` error is final.
     orphaned: bool,
     refused: Option<Error>,
 }
 
-/// A producer's session, the sequence of a batch, and that of the next.
+/// A producer's session, a batch's first sequence number, and that of the next batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Numbers {
+struct Numbers/*=>SequenceRange*/ {
     session: (u64, u32),
     first: u64,
     next: u64,
@@ -64,11 +64,11 @@ struct Numbers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Waiting,
-    /// To a node, while the view showed an owner.
+    /// In flight to the node `to`, while the view showed `view_owner` as leader.
     Sent {
         attempt: u64,
         to: Option<NodeId>,
-        believed: Option<Owner>,
+        believed/*=>view_owner*/: Option<Owner>,
     },
 }
 
@@ -90,7 +90,7 @@ impl<T> Default for Window<T> {
 }
 
 impl<T> Window<T> {
-    /// Takes in what has happened and says what is to be done.
+    /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input<T>, effects: &mut Vec<Effect<T>>) {
         match input {
             Input::Publish(batch) => self.publish(batch),
@@ -103,10 +103,10 @@ impl<T> Window<T> {
                 }
             }
         }
-        assert!(self.under_way <= self.slots.len(), "only what has no answer is under way");
+        assert!(self.under_way <= self.slots.len(), "every attempt in flight has a slot");
     }
 
-    /// When `Input::Tick` is due, at the latest.
+    /// Returns the time by which `Input::Tick` is needed.
     pub fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.slots.iter().filter(|slot| slot.state == State::Waiting);
         let expiry = waiting.map(|slot| slot.batch.deadline).min();
@@ -114,11 +114,11 @@ impl<T> Window<T> {
         retry.into_iter().chain(expiry).min()
     }
 
-    /// Notes the node that an attempt went to, if there was one, and the owner that the view showed.
-    pub fn sent(&mut self, attempt: u64, node: Option<NodeId>, believed: Option<Owner>) {
-        (self.tried, self.believed) = (node, believed);
+    /// Records the node that an attempt was sent to, if any, and the leader that the view showed.
+    pub fn sent(&mut self, attempt: u64, node: Option<NodeId>, view_owner: Option<Owner>) {
+        (self.tried, self.believed) = (node, view_owner);
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.is(attempt)) {
-            slot.state = State::Sent { attempt, to: node, believed };
+            slot.state = State::Sent { attempt, to: node, believed: view_owner };
         }
     }
 
@@ -127,12 +127,11 @@ impl<T> Window<T> {
         self.slots.iter_mut().find(|slot| slot.is(attempt)).map(|slot| &mut slot.batch.tag)
     }
 
-    /// Batches without an answer.
+    /// Returns the number of batches without a result.
     pub fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Whether every batch has its answer.
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -176,7 +175,7 @@ impl<T> Window<T> {
         Some(Effect::Send { attempt, packed: packed.clone(), ack: *ack, deadline: *deadline, redirect: self.redirect })
     }
 
-    /// An attempt that was given up is ignored.
+    /// Handles the end of an attempt. Ignores attempts that were abandoned after a leader change.
     fn ended(
         &mut self,
         now: Instant,
@@ -186,7 +185,7 @@ impl<T> Window<T> {
         effects: &mut Vec<Effect<T>>,
     ) {
         let Some(index) = self.slots.iter().position(|slot| slot.is(attempt)) else { return };
-        assert!(self.under_way > 0, "what was sent is under way until it ends");
+        assert!(self.under_way > 0, "a sent batch counts as in flight");
         self.under_way -= 1;
         let error = match outcome {
             Ok(receipt) => {
@@ -201,10 +200,10 @@ impl<T> Window<T> {
         let cut_off = error.code() == ErrorCode::NotReady
             && slot.sent_at.is_some_and(|at| now.duration_since(at) >= CUT_OFF_TIMEOUT);
         if slot.repeats(&error) && now < slot.batch.deadline && !cut_off {
-            let believed = self.believed;
-            self.redirect = (error.owner != 0).then_some(Redirect { believed, to: NodeId(error.owner) });
+            let view_owner = self.believed;
+            self.redirect = (error.owner != 0).then_some(Redirect { believed: view_owner, to: NodeId(error.owner) });
             slot.refused = Some(error);
-            // One pause for all that fail together.
+            // Batches that fail together share one backoff.
             if self.retry_at.is_none() {
                 self.retry_at = Some(now + BACKOFF.pause(self.pauses, roll));
                 self.pauses = self.pauses.saturating_add(1);
@@ -214,17 +213,18 @@ impl<T> Window<T> {
         self.fail(index, error, effects);
     }
 
-    /// If the owner is another now, what went elsewhere and may be sent twice is given up, and sent again.
-    fn moved(&mut self, now: Instant, owner: Owner) {
-        // Views change for many reasons, and may show for a while an owner that has sent the batches on to another.
-        let is_news = |believed: Option<Owner>| believed != Some(owner);
+    /// If the leader has changed, abandons and retries the attempts that went to another node and have sequence
+    /// numbers.
+    fn moved/*=>owner_changed*/(&mut self, now: Instant, owner: Owner) {
+        // Views change for many reasons, and may still show a leader that has redirected the batches to another node.
+        let is_news = |view_owner: Option<Owner>| view_owner != Some(owner);
         for slot in &mut self.slots {
-            if let State::Sent { to: Some(to), believed, .. } = slot.state
-                && is_news(believed)
+            if let State::Sent { to: Some(to), believed: view_owner, .. } = slot.state
+                && is_news(view_owner)
                 && to != owner.node
                 && slot.numbers.is_some()
             {
-                assert!(self.under_way > 0, "what was sent is under way until it is given up");
+                assert!(self.under_way > 0, "a sent batch counts as in flight");
                 (slot.state, slot.maybe_stored) = (State::Waiting, true);
                 self.under_way -= 1;
                 self.retry_at = Some(now);
@@ -235,7 +235,7 @@ impl<T> Window<T> {
         }
     }
 
-    /// Answers batches that wait to be sent again and whose time is over, with their last error.
+    /// Fails the waiting batches whose deadline has passed, with their last error if they have one.
     fn expire(&mut self, now: Instant, effects: &mut Vec<Effect<T>>) {
         let late = |slot: &Slot<T>| slot.state == State::Waiting && slot.batch.deadline <= now;
         while let Some(index) = self.slots.iter().position(late) {
@@ -248,13 +248,14 @@ impl<T> Window<T> {
 
     fn fail(&mut self, index: usize, mut error: Error, effects: &mut Vec<Effect<T>>) {
         let slot = self.remove(index);
-        assert!(slot.state == State::Waiting, "a batch that is under way has no last word yet");
+        assert!(slot.state == State::Waiting, "a batch in flight cannot fail yet");
         let is_gap = error.code() == ErrorCode::SequenceGap;
         if slot.maybe_stored && (is_gap || error.retry() == Retry::Same) {
-            // Of an earlier attempt this one says nothing, nor does a gap: what is missing may be under way, too.
+            // This error does not rule out that an earlier attempt was stored. Nor does a gap: the missing batches may
+            // still be in flight too.
             error = outcome_unknown(&error.message);
         } else if is_gap && self.broken {
-            // The gap is there because an earlier batch failed: after that one it may be sent again.
+            // An earlier batch's failure caused the gap, so the client may retry this batch after that one.
             error.retry = Retry::Same.into();
         }
         self.broken |= error.retry() != Retry::Never;
@@ -262,8 +263,8 @@ impl<T> Window<T> {
         self.orphan(index, slot.numbers, effects);
     }
 
-    /// A batch was answered with an error. The one behind it need not be tried in vain until all before it are gone: its
-    /// publisher has to send it again, after that batch or under its numbers.
+    /// Marks the successor of a failed batch, so that a gap error is not retried in vain. Its publisher must resend it,
+    /// after the failed batch or under that batch's sequence numbers.
     fn orphan(&mut self, index: usize, before: Option<Numbers>, effects: &mut Vec<Effect<T>>) {
         let follows = |slot: &&mut Slot<T>| before.zip(slot.numbers).is_some_and(|(before, it)| it.follows(before));
         let Some(slot) = self.slots.get_mut(index).filter(follows) else { return };
@@ -306,12 +307,12 @@ impl<T> Slot<T> {
         matches!(self.state, State::Sent { attempt: sent, .. } if sent == attempt)
     }
 
-    /// Whether this batch is to be sent again after `error`.
-    fn repeats(&self, error: &Error) -> bool {
+    /// Whether this batch is retried after `error`.
+    fn repeats/*=>should_retry*/(&self, error: &Error) -> bool {
         match error.code() {
             ErrorCode::NotOwner | ErrorCode::NoOwner | ErrorCode::NotReady => true,
             ErrorCode::OutcomeUnknown | ErrorCode::Deadline => self.numbers.is_some(),
-            // One before it is on its way again.
+            // An earlier batch is being retried, and will close the gap.
             ErrorCode::SequenceGap => !self.first && !self.orphaned,
             _ => false,
         }

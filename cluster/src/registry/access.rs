@@ -1,4 +1,4 @@
-//! Roles, whom they are granted to, and tokens. What they mean is `crate::access`.
+//! Stores roles, grants and tokens. [`crate::access`] evaluates them.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,7 +17,7 @@ use crate::errors::error;
 use crate::ids::Millis;
 use crate::route::MethodPattern;
 
-/// The role that is always there: it allows everything.
+/// The built-in role that allows everything.
 pub const ADMIN: &str = "admin";
 
 /// The feature level from which the names of principals and groups may have spaces and non-ASCII characters.
@@ -40,7 +40,7 @@ impl State {
         if name == ADMIN { Some(&*ADMIN_ROLE) } else { self.roles.get(name).map(Arc::as_ref) }
     }
 
-    /// All roles, by name; the one that is always there is the first.
+    /// Returns the built-in role, and then all others by name.
     pub fn roles(&self) -> impl Iterator<Item = &Role> {
         std::iter::once(&*ADMIN_ROLE).chain(self.roles.values().map(Arc::as_ref))
     }
@@ -50,7 +50,7 @@ impl State {
         self.grants.get(to).into_iter().flat_map(OrdSet::iter).filter_map(move |role| self.role(role))
     }
 
-    /// Who has which roles.
+    /// Returns all grants.
     pub fn grants(&self) -> impl Iterator<Item = Grant> {
         let of = |(to, roles): (&String, &OrdSet<String>)| {
             let to = to.clone();
@@ -65,8 +65,8 @@ impl State {
         self.tokens.get(id).map(Arc::as_ref)
     }
 
-    /// When the next of the tokens ends that are good at this time.
-    pub fn next_token_end(&self, after: Millis) -> Option<Millis> {
+    /// Returns the earliest token expiry that is later than `after`.
+    pub fn next_token_end/*=>next_token_expiry*/(&self, after: Millis) -> Option<Millis> {
         self.tokens().map(|token| Millis(token.expires_ms)).filter(|end| *end > after).min()
     }
 
@@ -181,8 +181,8 @@ impl State {
         if is_ascii_graphic(name) { Ok(()) } else { self.knows(UNICODE_PRINCIPALS) }
     }
 
-    /// They are kept to be listed for as long as there is room.
-    fn forget_ended_tokens(&mut self) {
+    /// Expired tokens stay listed until the table is full.
+    fn forget_ended_tokens/*=>remove_expired_tokens*/(&mut self) {
         let ended = self.tokens().filter(|token| access::has_ended(token, self.log_time)).map(|token| token.id.clone());
         for id in ended.collect::<Vec<_>>() {
             self.tokens.remove(&id);
@@ -206,10 +206,10 @@ impl State {
         self.role(name).map(drop).ok_or_else(missing)
     }
 
-    /// Changes who may do what, unless that leaves nobody who could change it again.
+    /// Applies a change to roles or grants, unless it would leave the cluster without an administrator.
     fn unless_locked_out(&mut self, change: impl FnOnce(&mut State)) -> Answer {
         let is_administered = |state: &State| {
-            // Nobody can ask for anything in a handler's name.
+            // No client can authenticate as a handler.
             let of_clients = state.grants.iter().filter(|(to, _)| !to.starts_with(HANDLER));
             let mut granted = of_clients.flat_map(|(_, roles)| roles.iter());
             granted.any(|role| state.role(role).is_some_and(access::administers))
@@ -288,7 +288,7 @@ pub(super) fn handled_topic(grantee: &str) -> Option<&str> {
     Some(grantee.strip_prefix(HANDLER)?.split_once('/')?.1)
 }
 
-/// Checks whom a role is granted to: everybody, the handlers of a topic, a group or a principal.
+/// Validates a grantee: `anonymous`, the handlers of a topic, a group or a principal.
 fn check_grantee(to: &str, check: PrincipalCheck) -> Result<(), Error> {
     if to == ANONYMOUS {
         return Ok(());

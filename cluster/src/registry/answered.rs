@@ -1,4 +1,5 @@
-//! What recent commands did: one whose answer was lost is asked again under its id, and does not run twice.
+//! The outcomes of recent commands. A command whose response was lost is retried under the same ID, and does not run
+//! twice.
 
 use std::sync::Arc;
 
@@ -10,9 +11,9 @@ use weft_proto::internal::v1::{AnsweredRecord, RegistryOutcome};
 use super::limits::{ANSWERED_BYTES_MAX, ANSWERED_MS_MAX};
 use crate::ids::Millis;
 
-/// Commands that have run, by their ids, for as long as somebody may still ask again.
+/// The outcomes of successful commands by ID, kept for as long as a retry may arrive.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Answered {
+pub(super) struct Answered/*=>RecentOutcomes*/ {
     by_id: OrdMap<u64, Arc<AnsweredRecord>>,
     // Oldest first.
     order: Vector<u64>,
@@ -20,20 +21,20 @@ pub(super) struct Answered {
 }
 
 impl Answered {
-    /// What the command of this id did.
     pub(super) fn get(&self, id: u64) -> Option<&RegistryOutcome> {
         self.by_id.get(&id)?.outcome.as_ref()
     }
 
-    /// Notes what a command did. A refused one may run when it is asked again, and one without an id is not asked again.
-    pub(super) fn note(&mut self, id: u64, now: Millis, outcome: &RegistryOutcome) {
+    /// Records a command's outcome. Rejected commands are not recorded, so a retry runs them again. Nor are those
+    /// without an ID.
+    pub(super) fn note/*=>record*/(&mut self, id: u64, now: Millis, outcome: &RegistryOutcome) {
         if id != 0 && !matches!(outcome.outcome, Some(Outcome::Error(_))) {
             self.put(AnsweredRecord { id, log_time_ms: now.0, outcome: Some(outcome.clone()) });
             self.forget(now);
         }
     }
 
-    /// Adds the newest; returns whether its id is there already.
+    /// Appends a record. Returns whether its ID was already present.
     pub(super) fn put(&mut self, record: AnsweredRecord) -> bool {
         let id = record.id;
         self.bytes += record.encoded_len();
@@ -41,13 +42,13 @@ impl Answered {
         self.by_id.insert(id, Arc::new(record)).is_some()
     }
 
-    /// All of them, oldest first.
+    /// Returns the records, oldest first.
     pub(super) fn records(&self) -> impl Iterator<Item = &AnsweredRecord> {
         self.order.iter().filter_map(|id| self.by_id.get(id)).map(Arc::as_ref)
     }
 
-    /// Lets the oldest go: those that are too old, and those for which there is no room.
-    fn forget(&mut self, now: Millis) {
+    /// Evicts the oldest records while they exceed the age or size limit. Always keeps the newest.
+    fn forget/*=>evict*/(&mut self, now: Millis) {
         while let Some(oldest) = self.order.front().and_then(|id| self.by_id.get(id)) {
             let stays = oldest.log_time_ms.saturating_add(ANSWERED_MS_MAX) >= now.0 && self.bytes <= ANSWERED_BYTES_MAX;
             if stays || self.order.len() == 1 {

@@ -1,4 +1,4 @@
-//! Runs commands: the same entries in the same order give the same state on every node.
+//! Applies commands. The same entries in the same order produce the same state on every node.
 
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -11,23 +11,23 @@ use super::limits::FEATURE_LEVEL;
 use crate::errors::{error, over};
 use crate::ids::{LogPosition, Millis};
 
-/// What a command did, or why it was refused; a refused one has changed nothing.
-pub(super) type Answer = Result<Outcome, Error>;
+/// A command's outcome, or the reason for its rejection. A rejected command has changed nothing.
+pub(super) type Answer/*=>CommandResult*/ = Result<Outcome, Error>;
 
-/// A command without an answer of its own succeeded.
+/// The success of a command that returns no record.
 pub(super) const DONE: Answer = Ok(Outcome::Done(Done {}));
 
-/// Refuses what is wrong at any time.
+/// The error for a command that is invalid in any state.
 pub(super) fn invalid(message: impl Into<String>) -> Error {
     error(ErrorCode::InvalidArgument, message)
 }
 
-/// Refuses what is wrong now.
-pub(super) fn not_now(message: impl Into<String>) -> Error {
+/// The error for a command that the current state does not allow.
+pub(super) fn not_now/*=>failed_precondition*/(message: impl Into<String>) -> Error {
     error(ErrorCode::FailedPrecondition, message)
 }
 
-/// Refuses what would take a table over its limit.
+/// The error for a command that would take a table over its limit.
 pub(super) fn full(limit: &str, max: impl TryInto<u64> + std::fmt::Display) -> Error {
     let message = format!("the registry has reached its limit of {max} {limit}");
     let name = format!("{}_max", limit.to_lowercase().replace(' ', "_"));
@@ -35,13 +35,14 @@ pub(super) fn full(limit: &str, max: impl TryInto<u64> + std::fmt::Display) -> E
 }
 
 impl State {
-    /// Applies one committed entry and says what it did. A refused command changes nothing but `applied` and
-    /// log time. An entry at or before `applied` is answered with an error and changes nothing. A command that has run
-    /// under its id is answered as it was then, with the index that it had.
+    /// Applies one committed entry and returns its outcome.
     ///
-    /// Errors in the outcome: INVALID_ARGUMENT, TOPIC_EXISTS, UNKNOWN_TOPIC, UNKNOWN_GROUP, NOT_FOUND, FAILED_PRECONDITION
-    /// (also: a plan for another version of the table), FEATURE_LEVEL (the command is of a level above the
-    /// cluster's, or unknown here), OVERLOADED (a named limit of a table).
+    /// A rejected command changes only `applied` and the log time. An entry at or before `applied` gets an error and
+    /// changes nothing. A command that already succeeded under the same ID gets its original outcome and index.
+    ///
+    /// Errors in the outcome include INVALID_ARGUMENT, TOPIC_EXISTS, UNKNOWN_TOPIC, UNKNOWN_GROUP, NOT_FOUND,
+    /// FAILED_PRECONDITION (also for a plan based on another version of the shard table), FEATURE_LEVEL (the command
+    /// needs a higher level, or is unknown to this version) and OVERLOADED (a table's limit).
     pub fn apply(&mut self, at: LogPosition, entry: &RegistryEntry) -> RegistryOutcome {
         let outcome =
             |answer: Answer| RegistryOutcome { index: at.index, outcome: Some(answer.unwrap_or_else(Outcome::Error)) };
@@ -60,18 +61,19 @@ impl State {
         outcome
     }
 
-    /// Notes an entry that is no command (a membership, a blank entry): it only moves `applied`.
-    pub fn note(&mut self, at: LogPosition) {
+    /// Applies a blank or membership entry, which only advances `applied`.
+    pub fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition) {
         if self.applied.is_none_or(|applied| at.index > applied.index) {
             self.applied = Some(at);
         }
     }
 
-    /// Refuses what is of a higher feature level than the cluster: it may not be written, for some nodes may not know it.
+    /// Checks that the cluster runs at `level` or higher. Data of a higher level must not be written, because some
+    /// nodes may not understand it.
     ///
     /// # Errors
-    /// FEATURE_LEVEL, with what to do.
-    pub fn knows(&self, level: u32) -> Result<(), Error> {
+    /// FEATURE_LEVEL, with upgrade instructions.
+    pub fn knows/*=>require_level*/(&self, level: u32) -> Result<(), Error> {
         if level <= self.level {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The whole state as one message: for snapshots, and for followers that begin.
+//! Serialisation of the whole state, for snapshots and for followers that start.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use super::limits::{PARTITIONS_MAX, SHARDS_MAX};
 use super::{State, names};
 use crate::ids::{GroupId, InstanceId, LogPosition, Millis, NodeId, ScheduleId, ShardId, TopicId};
 
-/// A `RegistryState` that no registry can have written.
+/// A `RegistryState` that violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("registry state: {0}")]
 pub struct StateError(pub String);
 
 impl State {
-    /// The state as a message; the tables are in the order of their ids.
+    /// Serialises the state. Each table is in key order.
     pub fn to_proto(&self) -> RegistryState {
         RegistryState {
             cluster_id: self.cluster_id,
@@ -53,18 +53,18 @@ impl State {
         }
     }
 
-    /// The state of a message.
+    /// Restores a state that `to_proto` wrote.
     ///
     /// # Errors
-    /// Two records of one id or name, a record that refers to nothing, or a wrong shard count.
+    /// A duplicate ID or name, a dangling reference, or an invalid shard count.
     pub fn from_proto(state: RegistryState) -> Result<State, StateError> {
-        let wrong = |what: String| Err(StateError(what));
-        let founded = state.cluster_id != 0;
-        if founded && (!state.shards_total.is_power_of_two() || state.shards_total > SHARDS_MAX) {
-            return wrong(format!("{} shards, not a power of two up to {SHARDS_MAX}", state.shards_total));
+        let corrupt = |problem: String| Err(StateError(problem));
+        let is_bootstrapped = state.cluster_id != 0;
+        if is_bootstrapped && (!state.shards_total.is_power_of_two() || state.shards_total > SHARDS_MAX) {
+            return corrupt(format!("{} shards, not a power of two up to {SHARDS_MAX}", state.shards_total));
         }
-        if !founded && !state.topics.is_empty() {
-            return wrong("topics in a cluster that is not founded".into());
+        if !is_bootstrapped && !state.topics.is_empty() {
+            return corrupt("topics in a cluster that is not bootstrapped".into());
         }
         let mut new = State {
             cluster_id: state.cluster_id,
@@ -75,7 +75,7 @@ impl State {
             next_topic_id: state.next_topic_id,
             next_group_id: state.next_group_id,
             next_producer_id: state.next_producer_id,
-            // A state that an older version wrote has none.
+            // Older versions do not write this field.
             next_instance_id: state.next_instance_id.max(1),
             next_schedule_id: state.next_schedule_id,
             slot_epoch: state.slot_epoch,
@@ -87,7 +87,7 @@ impl State {
         };
         for node in state.nodes {
             if new.node(NodeId(node.id)).is_some() || new.node_by_name(&node.name).is_some() {
-                return wrong(format!("two nodes of id {} or name {:?}", NodeId(node.id), node.name));
+                return corrupt(format!("two nodes of id {} or name {:?}", NodeId(node.id), node.name));
             }
             new.put_node(node);
         }
@@ -98,10 +98,10 @@ impl State {
         for topic in state.topics {
             let twice = new.topic_by_id(TopicId(topic.id)).is_some();
             if twice || new.topic(names::namespace_or_default(&topic.namespace), &topic.name).is_some() {
-                return wrong(format!("two topics of id {} or name {:?}", topic.id, topic.name));
+                return corrupt(format!("two topics of id {} or name {:?}", topic.id, topic.name));
             }
             if !(1..=PARTITIONS_MAX).contains(&topic.partitions) || topic.namespace.is_empty() {
-                return wrong(format!("topic {:?} has {} partitions", topic.name, topic.partitions));
+                return corrupt(format!("topic {:?} has {} partitions", topic.name, topic.partitions));
             }
             new.put_topic(topic);
         }
@@ -109,7 +109,7 @@ impl State {
             let topic = TopicId(group.topic);
             let twice = new.group_by_id(GroupId(group.id)).is_some() || new.group(topic, &group.name).is_some();
             if twice || new.topic_by_id(topic).is_none() {
-                return wrong(format!("group {:?} is there twice, or of no topic", group.name));
+                return corrupt(format!("group {:?} is duplicated, or has no topic", group.name));
             }
             new.put_group(group);
         }
@@ -118,61 +118,61 @@ impl State {
             let settings = schedule.schedule.clone().unwrap_or_default();
             let twice = new.schedule_by_id(id).is_some() || new.schedule(&settings.namespace, &settings.name).is_some();
             if twice || new.topic_by_id(TopicId(schedule.topic)).is_none() || settings.namespace.is_empty() {
-                return wrong(format!("schedule {:?} is there twice, or of no topic", settings.name));
+                return corrupt(format!("schedule {:?} is duplicated, or has no topic", settings.name));
             }
             new.put_schedule(schedule);
         }
         for observer in state.observers {
             if new.topic_by_id(TopicId(observer.topic)).is_none() || new.put_observer(observer) {
-                return wrong("an observer is there twice, or of no topic".into());
+                return corrupt("an observer is duplicated, or has no topic".into());
             }
         }
         for schema in state.schemas {
             let topic = TopicId(schema.topic);
             let twice = new.schema_of(topic).is_some();
             if twice || new.topic_by_id(topic).is_none() || schema.versions.is_empty() {
-                return wrong(format!("the schema of topic {topic} is there twice, or of no topic, or empty"));
+                return corrupt(format!("the schema of topic {topic} is duplicated, or has no topic, or is empty"));
             }
             new.put_schema(schema);
         }
         for role in state.roles {
             if new.roles.insert(role.name.clone(), Arc::new(role)).is_some() {
-                return wrong("two roles of one name".into());
+                return corrupt("two roles of one name".into());
             }
         }
         state.grants.into_iter().for_each(|grant| new.put_grant(grant));
         for token in state.tokens {
             if new.tokens.insert(token.id.clone(), Arc::new(token)).is_some() {
-                return wrong("two tokens of one id".into());
+                return corrupt("two tokens of one id".into());
             }
         }
         for quota in state.quotas {
             let namespace = quota.quota.as_ref().map_or_else(String::new, |quota| quota.namespace.clone());
             if new.quotas.insert(namespace, Arc::new(quota)).is_some() {
-                return wrong("two quotas of one namespace".into());
+                return corrupt("two quotas of one namespace".into());
             }
         }
         for answered in state.answered {
             if new.answered.put(answered) {
-                return wrong("two answers to one command".into());
+                return corrupt("two outcomes of one command".into());
             }
         }
         for producer in state.producers {
             if new.producers.insert(producer.name.clone(), Arc::new(producer)).is_some() {
-                return wrong("two producers of one name".into());
+                return corrupt("two producers of one name".into());
             }
         }
         for shard in state.shards {
             let id = ShardId(shard.shard);
             if id.0 >= new.shards_total || new.shards.insert(id, Arc::new(shard)).is_some() {
-                return wrong(format!("shard {id} is there twice, or not below the shard count"));
+                return corrupt(format!("shard {id} is duplicated, or not below the shard count"));
             }
         }
         for service in state.services {
             let namespace = service.namespace.clone();
             let name = service.name.clone();
             if new.service(&namespace, &name).is_some() || namespace.is_empty() {
-                return wrong(format!("service {namespace}/{name} is there twice, or of no namespace"));
+                return corrupt(format!("service {namespace}/{name} is duplicated, or has no namespace"));
             }
             new.put_service(service);
         }
@@ -182,7 +182,7 @@ impl State {
             let service = new.service(&instance.namespace, &instance.service);
             let twice = new.instance(id).is_some() || service.is_none_or(|it| it.instance_at(&address).is_some());
             if twice || id.0 >= new.next_instance_id {
-                return wrong(format!("instance {id} at {address} is there twice, or of no service"));
+                return corrupt(format!("instance {id} at {address} is duplicated, or has no service"));
             }
             new.insert_instance(instance);
         }

@@ -1,4 +1,4 @@
-//! Nodes that give away what they hold, and those that take their place.
+//! Draining and replacement of nodes.
 
 use weft_proto::internal::v1::{DrainNode, NodeRecord};
 use weft_proto::v1::ErrorCode;
@@ -9,8 +9,8 @@ use crate::errors::error;
 use crate::ids::NodeId;
 
 impl State {
-    /// Marks a node as one that drains, or takes the mark back. One that waits for its successor drains from the moment on
-    /// at which that one is registered, so that the shards are planned anew once, not twice.
+    /// Marks a node as draining, or undoes that. A node with a successor starts draining only when the successor
+    /// registers, so that the shards are replanned once, not twice.
     pub(super) fn drain_node(&mut self, command: &DrainNode) -> Answer {
         let id = NodeId(command.id);
         let successor = command.successor.as_str();
@@ -42,7 +42,7 @@ impl State {
         DONE
     }
 
-    /// A node of this name has come: those whose place it takes drain from now on.
+    /// Starts draining the nodes that wait for a successor with this name.
     pub(super) fn succeeded_by(&mut self, name: &str) {
         let waits = |node: &&NodeRecord| node.successor == name && !node.draining;
         let waiting: Vec<NodeRecord> = self.nodes().filter(waits).cloned().collect();

@@ -22,7 +22,7 @@ use crate::filter::Filter;
 use crate::ids::{GroupId, TopicId};
 
 impl State {
-    /// Makes a group, or answers with the record of the one there is: its start and deadline stay as they are.
+    /// Creates a group. If it exists, returns its record unchanged.
     pub(super) fn create_group(&mut self, command: &CreateGroup) -> Answer {
         names::check("group", &command.name).map_err(invalid)?;
         let topic = TopicId(command.topic);
@@ -58,7 +58,7 @@ impl State {
         Ok(Outcome::Group(self.put_group(record)))
     }
 
-    /// Changes the settings that the command has. Its shards take them over when they see them.
+    /// Changes the settings that the command specifies. Shards adopt them when they see the new record.
     pub(super) fn configure_group(&mut self, command: &ConfigureGroup) -> Answer {
         let topic = TopicId(command.topic);
         let (Some(record), Some(group)) = (self.topic_by_id(topic), self.group(topic, &command.name)) else {
@@ -72,7 +72,7 @@ impl State {
         Ok(Outcome::Group(self.put_group(group)))
     }
 
-    /// Refuses a group whose parked events could come back to its topic, parked by the groups of the topics on their way.
+    /// Rejects a group whose parked events could return to its topic through the groups of dead-letter topics.
     fn check_parking(&self, topic: &TopicRecord, group: &GroupRecord) -> Result<(), Error> {
         if self.level < PARKING_CHECKED_SINCE {
             return Ok(());
@@ -99,7 +99,7 @@ impl State {
         Ok(())
     }
 
-    /// Forgets a group. Its shards drop its cursors when they see it gone.
+    /// Deletes a group. Shards drop its cursors when they see the deletion.
     pub(super) fn delete_group(&mut self, command: &DeleteGroup) -> Answer {
         let topic = TopicId(command.topic);
         let id = self.group_names.get_mut(&topic).and_then(|groups| groups.remove(&command.name));
@@ -112,7 +112,7 @@ impl State {
         DONE
     }
 
-    /// Opens a session: a name's next, or the only one of a fresh id. Only names take room in the registry.
+    /// Opens a producer session: the next epoch of a named producer, or a new ID. Only named producers are stored.
     pub(super) fn open_producer(&mut self, command: &OpenProducer) -> Answer {
         if command.name.is_empty() {
             let id = self.allocate_producer_id();
@@ -148,14 +148,14 @@ impl State {
     }
 }
 
-/// Nodes that know less than this feature level take what would go round in circles, so all have to.
+/// Nodes below this feature level accept dead-letter loops, so all nodes must accept them until the cluster reaches it.
 const PARKING_CHECKED_SINCE: u32 = 2;
 
 pub(super) fn unknown_group(topic: TopicId, name: &str) -> Error {
     error(ErrorCode::UnknownGroup, format!("the topic with ID {topic} has no group {name:?}"))
 }
 
-/// The settings with those of `change` in place of their own.
+/// Returns `settings`, overridden by the values that `change` specifies.
 fn changed(settings: GroupSettings, change: GroupSettings) -> GroupSettings {
     GroupSettings {
         ack_deadline_ms: change.ack_deadline_ms.or(settings.ack_deadline_ms),
@@ -173,7 +173,7 @@ fn changed(settings: GroupSettings, change: GroupSettings) -> GroupSettings {
     }
 }
 
-/// Checks a group's settings, as they would be.
+/// Validates the settings that a group would have after a command.
 fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), Error> {
     let ranges = [
         ("ack_deadline_ms", settings.ack_deadline_ms, ACK_DEADLINE_MS_MIN, ACK_DEADLINE_MS_MAX),

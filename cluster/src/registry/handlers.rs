@@ -11,19 +11,19 @@ use super::webhook::Webhook;
 use super::{State, names};
 use crate::ids::{GroupId, TopicId};
 
-/// The methods of `weft.v1.EventHandler`: one event at a time, and many.
+/// The method of `weft.v1.EventHandler` that takes one event.
 pub const HANDLE: &str = "Handle";
-/// See `HANDLE`.
+/// The method of `weft.v1.EventHandler` that takes a batch.
 pub const HANDLE_BATCH: &str = "HandleBatch";
 
 impl State {
-    /// The groups that have a handler, by id. Costs only what it returns.
+    /// Returns the groups that have a handler, by ID, without scanning the others.
     pub fn handled_groups(&self) -> impl Iterator<Item = (&GroupRecord, &HandlerRecord)> {
         let groups = self.handled.iter().filter_map(|id| self.group_by_id(*id));
         groups.filter_map(|group| Some((group, group.handler.as_ref()?)))
     }
 
-    /// Binds a group to a handler, or with none to nobody.
+    /// Sets or removes a group's handler. With `instead_of`, does so only if that is still the current handler.
     pub(super) fn bind_handler(&mut self, command: &BindHandler) -> Answer {
         let topic = TopicId(command.topic);
         let group = self.group(topic, &command.group).cloned();
@@ -42,8 +42,8 @@ impl State {
         Ok(Outcome::Group(group))
     }
 
-    /// Keeps the list of groups that have a handler; `handler` is that of the group now.
-    pub(super) fn note_handler(&mut self, group: GroupId, handler: Option<&HandlerRecord>) {
+    /// Updates the index of groups with a handler. `handler` is the group's current one.
+    pub(super) fn note_handler/*=>index_handler*/(&mut self, group: GroupId, handler: Option<&HandlerRecord>) {
         match handler {
             Some(_) => drop(self.handled.insert(group)),
             None => drop(self.handled.remove(&group)),
@@ -51,10 +51,10 @@ impl State {
     }
 }
 
-/// Checks the name of a handler.
+/// Validates a handler's service or webhook, and its method.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
+/// A sentence that names the problem and the remedy.
 pub fn check_handler(handler: &HandlerRecord) -> Result<(), String> {
     if is_webhook(&handler.service) {
         Webhook::read(&handler.service)?;

@@ -10,10 +10,10 @@ use weft_proto::v1::{Balance, GroupSettings, Partitioner, ThriftTransport};
 
 use super::names;
 
-/// The level from which on a command may have an id. Older nodes would run it at each try.
+/// The level from which a command can have an ID. Older nodes would run it again on each retry.
 pub const IDS: u32 = 2;
 
-/// The level from which on the records of a batch may be compressed. Older nodes cannot read such a batch.
+/// The level from which a batch can be compressed. Older nodes cannot read such a batch.
 pub const COMPRESSION: u32 = 2;
 
 /// The level from which a restore keeps offsets, log times and topic IDs, and a backup includes delayed events.
@@ -35,7 +35,7 @@ pub const EXTENDED_EVENTS: u32 = 3;
 /// The level from which nodes can serve Kafka clients, and topics can have any name that Kafka allows.
 pub const KAFKA: u32 = 3;
 
-/// A command as it is proposed: with the level that knows it.
+/// Prepares a command for proposal, and tags it with the feature level that it needs.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
         *ack_deadline_ms = settings.ack_deadline_ms();
@@ -49,7 +49,7 @@ pub fn command(mut command: Command) -> RegistryCommand {
     RegistryCommand { level: level_of(&command), command: Some(command), id: 0 }
 }
 
-/// The level that knows a command.
+/// Returns the lowest feature level at which all nodes understand a command.
 pub(super) fn level_of(command: &Command) -> u32 {
     match command {
         Command::CreateTopic(create) if !create.former_ids.is_empty() => BACKUPS,
@@ -61,7 +61,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         }
         Command::CreateTopic(create) if create.partitioner != 0 => PARTITIONERS,
         Command::CreateSchedule(create) if has_extended_event(create) => EXTENDED_EVENTS,
-        // Whoever does not know the window, or when events go, would make the topic without it.
+        // An older node would create the topic without its deduplication window or retention.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
@@ -86,7 +86,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         {
             2
         }
-        // `Recover` is no proposal: whoever writes it knows it, and all that read it start anew.
+        // `Recover` is not proposed. It is written directly, and all nodes that read it restart from it.
         Command::Bootstrap(_)
         | Command::Recover(_)
         | Command::RegisterNode(_)
@@ -139,7 +139,7 @@ fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {
     Some(put.instance.as_ref()?.thrift.as_ref()?.transport())
 }
 
-/// Older nodes would leave out what they do not know, and hold another registry.
+/// Older nodes would drop the fields that they do not know, and their registry would diverge.
 fn level_of_settings(settings: &GroupSettings) -> u32 {
     if names::is_extended_topic(settings.dead_letter_topic()) {
         return KAFKA;

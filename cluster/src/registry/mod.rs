@@ -1,7 +1,23 @@
-//! The registry: the Raft-replicated catalogue of nodes, topics, producers, groups, services and the shard table.
+//! The registry: the Raft-replicated store of cluster metadata.
+//!
+//! [`State`] holds the nodes, the shard table, topics, groups, producers, schedules, schemas, services and their
+//! instances, slot tables, roles, tokens and quotas. [`State::apply`] runs one committed command, and the other methods
+//! are queries. Nodes read immutable clones through [`crate::view`].
+//!
+//! # Invariants
+//!
+//! - Every version must reach the same state from the same log. A command is therefore accepted only at a feature level
+//!   that all nodes support, and checks that depend on a library version (schemas, cron expressions) run before it is
+//!   proposed.
+//! - A rejected command changes nothing except the applied position and the log time.
+//! - A command that succeeded is not run again if it is retried under the same ID within [`limits::ANSWERED_MS_MAX`],
+//!   unless its outcome was evicted for space.
+//! - IDs of topics, groups, schedules, producers, instances and replicas are never reused. A reader can therefore
+//!   distinguish a deleted object from one that its copy of the state does not contain yet.
+//! - Every table that clients can grow has a limit in [`limits`].
 
 mod access;
-mod answered;
+mod answered/*=>recent_outcomes*/;
 mod apply;
 mod codec;
 mod drain;
@@ -85,19 +101,20 @@ pub struct State {
     // By namespace, then by service name.
     slot_tables: OrdMap<String, OrdMap<String, Arc<SlotTable>>>,
     slot_epoch: u64,
-    // Data folders whose node's name went over to a newer folder; they may not come back. Oldest first.
+    // The node IDs (data directories) that were removed or replaced under the same name, and may not rejoin. Oldest
+    // first.
     superseded: Vector<NodeId>,
     observers: OrdMap<observers::Key, Arc<ObserverRecord>>,
     schemas: OrdMap<TopicId, Arc<SchemaRecord>>,
     roles: OrdMap<String, Arc<Role>>,
-    // By whom they are granted to: the names of their roles, never none.
+    // Role names by grantee. No set is empty.
     grants: OrdMap<String, OrdSet<String>>,
     tokens: OrdMap<String, Arc<TokenRecord>>,
-    // By namespace; no two have one slot.
+    // By namespace. Each quota has a distinct slot.
     quotas: OrdMap<String, Arc<QuotaRecord>>,
     // By node name.
     kafka_brokers: OrdMap<String, Arc<KafkaBrokerRecord>>,
-    answered: answered::Answered,
+    answered/*=>recent_outcomes*/: answered::Answered,
     // Derived from the tables above, and rebuilt with them.
     node_names: OrdMap<String, NodeId>,
     topic_names: OrdMap<String, OrdMap<String, TopicId>>,
@@ -115,32 +132,32 @@ pub struct State {
 }
 
 impl State {
-    /// The cluster's id; 0 before it is founded.
+    /// The cluster's ID, or 0 before bootstrap.
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
 
-    /// The feature level at which the cluster runs; 0 before it is founded.
+    /// The cluster's feature level, or 0 before bootstrap.
     pub fn level(&self) -> u32 {
         self.level
     }
 
-    /// Shards of the cluster, a power of two; 0 before it is founded.
+    /// The number of shards, which is a power of two, or 0 before bootstrap.
     pub fn shards_total(&self) -> u32 {
         self.shards_total
     }
 
-    /// Replicas that each shard should have, if there are nodes enough.
+    /// The target number of replicas per shard, if there are enough nodes.
     pub fn replication(&self) -> u32 {
         self.replication
     }
 
-    /// The last entry applied or noted; `None` for a new replica.
+    /// The position of the last applied entry, or `None` for a new replica.
     pub fn applied(&self) -> Option<LogPosition> {
         self.applied
     }
 
-    /// The log time of the last entry: never goes back.
+    /// The log time of the last entry. It never decreases.
     pub fn log_time(&self) -> Millis {
         self.log_time
     }
@@ -160,39 +177,41 @@ impl State {
         self.nodes.values().map(Arc::as_ref)
     }
 
-    /// Whether a node is drained: what it holds moves away, and it gets nothing new.
+    /// Whether a node is draining: its replicas move away, and it gets no new ones.
     pub fn drains(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| node.draining)
     }
 
-    /// Whether gossip knows nothing of a node: see [`gossips`].
-    pub fn is_apart(&self, id: NodeId) -> bool {
+    /// Whether a node does not take part in gossip. See [`gossips`].
+    pub fn is_apart/*=>is_outside_gossip*/(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| !gossips(node))
     }
 
-    /// Whether a data folder may not come back: its node was removed, or another folder has taken its name over.
+    /// Whether a node ID (data directory) may not rejoin, because it was removed or another directory has taken over
+    /// its name.
     pub fn is_superseded(&self, id: NodeId) -> bool {
         self.superseded.contains(&id)
     }
 
-    /// The newest replica id that was given out, of any group.
+    /// The highest replica ID that has been assigned, in any Raft group.
     pub fn replica_id_max(&self) -> u64 {
         self.next_replica_id.saturating_sub(1)
     }
 
-    /// Nodes that hold a seat in the registry's own group: (node, its replica id there), by node.
-    pub fn registry_seats(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    /// Returns the nodes that are assigned a replica of the registry, with their replica IDs, by node ID. Includes
+    /// those that do not vote yet.
+    pub fn registry_seats/*=>registry_members*/(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.nodes()
             .filter(|node| node.registry_replica_id != 0)
             .map(|node| (NodeId(node.id), node.registry_replica_id))
     }
 
-    /// The nodes whose seats vote: those that are being filled do not yet.
+    /// Returns the nodes that vote in the registry's Raft group. A new member votes only after it has caught up.
     pub fn registry_voters(&self) -> impl Iterator<Item = NodeId> {
         self.nodes().filter(|node| node.registry_votes).map(|node| NodeId(node.id))
     }
 
-    /// Whether the replicas of a group are those that the table gives it, as its leader has said: no move is under way.
+    /// Whether a Raft group's leader has confirmed the assigned membership, so that no move is in progress.
     pub fn is_settled(&self, group: RaftGroup) -> bool {
         match group.shard() {
             None => self.registry_voters().eq(self.registry_seats().map(|(node, _)| node)),
@@ -262,33 +281,33 @@ impl State {
         self.shards.values().map(Arc::as_ref)
     }
 
-    /// Grows with each change of the shard table; a plan names the version it was made for.
+    /// Increases with each change of the shard table. A plan names the version that it is based on.
     pub fn shards_version(&self) -> u64 {
         self.shards_version
     }
 
-    /// Whether all nodes and shards are surely as they were in `older`: nothing has touched them since. Costs next to nothing.
-    pub fn has_places_of(&self, older: &State) -> bool {
+    /// Returns true if the nodes and the shard table are certainly unchanged since `older`. Takes constant time.
+    pub fn has_places_of/*=>has_placement_of*/(&self, older: &State) -> bool {
         self.nodes.ptr_eq(&older.nodes) && self.shards.ptr_eq(&older.shards)
     }
 
-    /// The partitions that a shard holds, over all topics, in order. Costs only what it returns.
+    /// Returns a shard's partitions of all topics, in order, without scanning other shards.
     pub fn partitions_of_shard(&self, shard: ShardId) -> impl Iterator<Item = PartitionId> {
         self.shard_partitions.get(&shard).into_iter().flat_map(OrdSet::iter).copied()
     }
 
-    /// The partitions of one topic that a shard holds, in order. Costs only what it returns.
+    /// Returns a shard's partitions of one topic, in order, without scanning the others.
     pub fn partitions_of_topic(&self, shard: ShardId, topic: TopicId) -> impl Iterator<Item = PartitionId> {
         let all = PartitionId { topic, index: 0 }..=PartitionId { topic, index: u32::MAX };
         self.shard_partitions.get(&shard).into_iter().flat_map(move |held| held.range(all.clone())).copied()
     }
 
-    /// Whether a topic was there in this prefix of the log and is no more. False for one that may be too new for it.
+    /// Whether a topic was deleted. False for an ID that this state has not assigned yet.
     pub fn topic_gone(&self, id: TopicId) -> bool {
         id.0 > 0 && id.0 < self.next_topic_id && !self.topics.contains_key(&id)
     }
 
-    /// Whether a group was there in this prefix of the log and is no more. False for one that may be too new for it.
+    /// Whether a group was deleted. False for an ID that this state has not assigned yet.
     pub fn group_gone(&self, id: GroupId) -> bool {
         id.0 > 0 && id.0 < self.next_group_id && !self.groups.contains_key(&id)
     }

@@ -9,79 +9,79 @@ use super::limits::{
     TOPIC_NAME_CHARS_MAX,
 };
 
-/// What the names of Thrift services begin with: a gRPC service may have the same name beside it.
+/// The prefix of Thrift service names. It lets a gRPC service have the same base name.
 pub const THRIFT: &str = "thrift:";
 
-/// What the names of HTTP services begin with.
+/// The prefix of HTTP service names.
 pub const HTTP: &str = "http:";
 
-/// The host of a route that does not mind it.
+/// The host of a route that matches every host.
 pub const ANY_HOST: &str = "*";
 
-/// In place of a namespace, where things are listed: those of all namespaces.
+/// Selects all namespaces in a listing.
 pub const ALL_NAMESPACES: &str = "*";
 
 /// Weft's own API for Thrift clients, which every node serves.
 pub const THRIFT_OWN: &str = "thrift:Weft";
 
-/// Characters of a wrong text that a message shows.
+/// Maximum number of characters of an invalid value that an error message quotes.
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// The namespace meant: an empty one stands for "default".
+/// Returns "default" for an empty namespace, and any other unchanged.
 pub fn namespace_or_default(namespace: &str) -> &str {
     if namespace.is_empty() { NAMESPACE_DEFAULT } else { namespace }
 }
 
-/// What a message shows of a text that may be long: its beginning, in quotes.
+/// Quotes a value for an error message, and truncates it if it is long.
 pub fn shown(text: &str) -> String {
     let cut: String = text.chars().take(SHOWN_CHARS_MAX).collect();
     if cut.len() == text.len() { format!("{text:?}") } else { format!("{cut:?} and so on") }
 }
 
-/// Checks the name of a `what` ("namespace", "group", ...): 1..=128 characters of a-z A-Z 0-9 . _ - of which the
-/// first is a letter or digit.
+/// Validates a name: 1 to 128 characters of a-z A-Z 0-9 . _ -, starting with a letter or digit. `kind` names the object
+/// in the message, such as "namespace" or "group".
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
-pub fn check(what: &str, name: &str) -> Result<(), String> {
+/// A sentence that names the problem and the rule.
+pub fn check(kind: &str, name: &str) -> Result<(), String> {
     const RULE: &str = "use 1 to 128 characters of a-z A-Z 0-9 . _ - and begin with a letter or digit";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() {
-        return Err(format!("the {what} name is empty: {RULE}"));
+        return Err(format!("the {kind} name is empty: {RULE}"));
     }
     let chars = name.chars().count();
     if chars > NAME_CHARS_MAX {
-        return Err(format!("the {what} name has {chars} characters: {RULE}"));
+        return Err(format!("the {kind} name has {chars} characters: {RULE}"));
     }
     if let Some(wrong) = name.chars().find(|c| !allowed(*c)) {
-        return Err(format!("the {what} name {name:?} contains {wrong:?}: {RULE}"));
+        return Err(format!("the {kind} name {name:?} contains {wrong:?}: {RULE}"));
     }
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        return Err(format!("the {what} name {name:?} does not begin with a letter or digit: {RULE}"));
+        return Err(format!("the {kind} name {name:?} does not begin with a letter or digit: {RULE}"));
     }
     Ok(())
 }
 
-/// Checks a topic's name by Kafka's rule: 1 to 249 characters of a-z A-Z 0-9 . _ -, other than `.` and `..`. `what` is the
+/// Checks a topic's name by Kafka's rule: 1 to 249 characters of a-z A-Z 0-9 . _ -, other than `.` and `..`. `kind` is the
 /// topic's role in the message, such as "dead-letter topic".
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
-pub fn check_topic(what: &str, name: &str) -> Result<(), String> {
+pub fn check_topic(kind: &str, name: &str) -> Result<(), String> {
     const RULE: &str = "use 1 to 249 characters of a-z A-Z 0-9 . _ -";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() {
-        return Err(format!("the {what} name is empty: {RULE}"));
+        return Err(format!("the {kind} name is empty: {RULE}"));
     }
     let chars = name.chars().count();
     if chars > TOPIC_NAME_CHARS_MAX {
-        return Err(format!("the {what} name has {chars} characters: {RULE}"));
+        return Err(format!("the {kind} name has {chars} characters: {RULE}"));
     }
     if let Some(wrong) = name.chars().find(|c| !allowed(*c)) {
-        return Err(format!("the {what} name {name:?} contains {wrong:?}: {RULE}"));
+        return Err(format!("the {kind} name {name:?} contains {wrong:?}: {RULE}"));
     }
     if matches!(name, "." | "..") {
-        return Err(format!("the {what} name {name:?} is reserved, because it cannot be part of a URL: use another"));
+        return Err(format!("the {kind} name {name:?} is reserved, because it cannot be part of a URL: use another"));
     }
     Ok(())
 }
@@ -92,68 +92,68 @@ pub fn is_extended_topic(name: &str) -> bool {
     !is_basic && check_topic("topic", name).is_ok()
 }
 
-/// Checks the name of a service, or of a gRPC service: 1..=255 characters of a-z A-Z 0-9 . _ - of which the first is a
-/// letter or digit, and not one of Weft's own or of gRPC's. Those of Thrift and HTTP services are behind "thrift:" and "http:".
+/// Validates a service name or a gRPC service name: 1 to 255 characters of a-z A-Z 0-9 . _ -, starting with a letter or
+/// digit, after an optional "thrift:" or "http:" prefix. The packages of Weft and of gRPC's own services are reserved.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
-pub fn check_service(what: &str, name: &str) -> Result<(), String> {
+/// A sentence that names the problem and the rule.
+pub fn check_service(kind: &str, name: &str) -> Result<(), String> {
     const RULE: &str = "use 1 to 255 characters of a-z A-Z 0-9 . _ - and begin with a letter or digit";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let plain = [THRIFT, HTTP].iter().find_map(|kind| name.strip_prefix(*kind)).unwrap_or(name);
+    let plain = [THRIFT, HTTP].iter().find_map(|prefix| name.strip_prefix(*prefix)).unwrap_or(name);
     let begins = plain.starts_with(|c: char| c.is_ascii_alphanumeric());
     if !begins || name.len() > SERVICE_CHARS_MAX || !plain.chars().all(allowed) {
-        return Err(format!("the {what} name {} is not allowed: {RULE}", shown(name)));
+        return Err(format!("the {kind} name {} is not allowed: {RULE}", shown(name)));
     }
     match ["weft.v1.", "grpc.health.", "grpc.reflection."].iter().find(|own| name.starts_with(**own)) {
         Some(own) => {
-            Err(format!("the {what} name {name:?} is not allowed: names that begin with {own} are reserved for Weft"))
+            Err(format!("the {kind} name {name:?} is not allowed: names that begin with {own} are reserved for Weft"))
         }
         None => Ok(()),
     }
 }
 
-/// Whether a service is called over gRPC: the names of others begin with their protocol.
+/// Whether a service uses gRPC. Other services' names have a protocol prefix.
 pub fn is_grpc(service: &str) -> bool {
     !service.contains(':')
 }
 
-/// Which requests an HTTP service takes, as the registry has it: those to a host whose path begins with the segments of `path`.
-/// An empty host, or "*", stands for any; an empty path, or "/", for all of a host.
+/// Returns the canonical form of an HTTP route, which matches requests to `host` whose path starts with the segments of
+/// `path`. An empty host or "*" matches any host. An empty path or "/" matches all paths.
 pub fn http_route(host: &str, path: &str) -> String {
     let host = if host.is_empty() { ANY_HOST } else { host };
     let slash = if path.is_empty() || path.starts_with('/') { "" } else { "/" };
     format!("http://{}{slash}{}", host.to_ascii_lowercase(), path.trim_end_matches('/'))
 }
 
-/// Whether a path is a node's own, unless a service has it at a host of its own.
+/// Whether a path is reserved for the node. A service can use it only under its own host name.
 pub fn is_own_path(path: &str) -> bool {
     matches!(path, "" | "/" | "/v1") || path.starts_with("/v1/")
 }
 
-/// Checks a route of an HTTP service, "http://shop.example/cart" or "http://*/cart", and writes it as the registry has it.
+/// Validates an HTTP route, such as "http://shop.example/cart" or "http://*/cart", and returns its canonical form.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
+/// A sentence that names the problem and the rule.
 pub fn check_http_route(route: &str) -> Result<String, String> {
-    let wrong = |rule: &str| Err(format!("the route {} is not allowed: {rule}", shown(route)));
+    let reject = |rule: &str| Err(format!("the route {} is not allowed: {rule}", shown(route)));
     let Some(rest) = route.strip_prefix("http://").filter(|_| route.len() <= SERVICE_CHARS_MAX) else {
-        return wrong("write http://HOST/PATH with at most 255 characters, and * for any host");
+        return reject("write http://HOST/PATH with at most 255 characters, and * for any host");
     };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let is_host =
         |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
     if host != ANY_HOST && (host.is_empty() || !is_host(host)) {
-        return wrong("the host must be a name or an IPv4 address without a port, or * for any host");
+        return reject("the host must be a name or an IPv4 address without a port, or * for any host");
     }
     if !path.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#')) || path.contains("//") {
-        return wrong("the path must not contain spaces, ?, # or empty segments");
+        return reject("the path must not contain spaces, ?, # or empty segments");
     }
     let path = path.trim_end_matches('/');
-    // Clients reach the nodes themselves by these.
+    // Clients use these hosts to reach the nodes themselves.
     let is_of_nodes = host == ANY_HOST || host.eq_ignore_ascii_case("localhost") || host.parse::<Ipv4Addr>().is_ok();
     if is_of_nodes && is_own_path(path) {
-        return wrong(
+        return reject(
             "/ and /v1 are reserved for the node on *, localhost and IP addresses; use a host name or another path",
         );
     }
@@ -163,7 +163,7 @@ pub fn check_http_route(route: &str) -> Result<String, String> {
 /// Checks an instance's address, host:port.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
+/// A sentence that names the problem and the rule.
 pub fn check_address(address: &str) -> Result<(), String> {
     const RULE: &str = "use a host:port that the home node can reach, such as 10.0.0.7:8080 or [fd00::7]:8080";
     match host_and_port(address).filter(|_| address.len() <= 255) {
@@ -172,10 +172,10 @@ pub fn check_address(address: &str) -> Result<(), String> {
     }
 }
 
-/// Checks for how long a topic is to know the ids of its events.
+/// Validates a topic's deduplication window.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
+/// A sentence that names the allowed range.
 pub fn check_dedup_window(ms: u32) -> Result<(), String> {
     match ms {
         0..=DEDUP_WINDOW_MS_MAX => Ok(()),
@@ -188,7 +188,7 @@ pub fn check_dedup_window(ms: u32) -> Result<(), String> {
 /// Checks a topic's partition count and largest event.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
+/// A sentence that names the allowed range.
 pub fn check_topic_sizes(partitions: u32, event_bytes_max: u32) -> Result<(), String> {
     if !(1..=PARTITIONS_MAX).contains(&partitions) {
         return Err(format!("partitions is {partitions}: use 1 to {PARTITIONS_MAX}"));

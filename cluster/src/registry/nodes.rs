@@ -1,4 +1,4 @@
-//! The cluster's birth and its nodes.
+//! Cluster bootstrap, node registration and removal, and the registry's own voters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::errors::error;
 use crate::ids::{Generation, NodeId, Start};
 
 impl State {
-    /// Founds the cluster. The records' registry replica ids are 1..=k for the k first voters, 0 for others.
+    /// Bootstraps the cluster. The k initial voters must have the registry replica IDs 1..=k, and other nodes 0.
     pub(super) fn bootstrap(&mut self, level: u32, command: &Bootstrap) -> Answer {
         if self.cluster_id != 0 {
             return Err(not_now(format!("the cluster is already bootstrapped, with ID {:016x}", self.cluster_id)));
@@ -64,7 +64,7 @@ impl State {
                 node.registry_replica_id = self.allocate_replica_id();
             }
             self.supersede(NodeId(old.id));
-            // Who drains a node means the node, whatever folder it has.
+            // A drain applies to the node's name, so it survives a new data directory.
             (node.draining, node.successor) = (old.draining, old.successor);
         } else if self.nodes.len() >= NODES_MAX {
             return Err(full("nodes", NODES_MAX));
@@ -95,7 +95,7 @@ impl State {
         DONE
     }
 
-    /// Notes that edge nodes are gone, if they have not turned to another node meanwhile.
+    /// Marks edge nodes as absent, unless they have begun to follow another node meanwhile.
     pub(super) fn edges_lost(&mut self, command: &EdgesLost) -> Answer {
         for id in &command.nodes {
             if let Some(node) = self.node(NodeId(*id)).filter(|node| node.follows == command.followed).cloned() {
@@ -105,9 +105,9 @@ impl State {
         DONE
     }
 
-    /// Gives a registry's voter a new replica id. That the registry could commit this shows that its majority works
-    /// without the voter.
-    pub(super) fn replace_seat(&mut self, failed: u64) -> Answer {
+    /// Gives a registry voter a new replica ID. That this command was committed proves that the registry has a quorum
+    /// without that voter.
+    pub(super) fn replace_seat/*=>replace_voter*/(&mut self, failed: u64) -> Answer {
         let seat = self.nodes().find(|node| node.registry_replica_id == failed && failed != 0).cloned();
         let Some(mut node) = seat else {
             return Err(not_now(format!("replica {failed} of the registry has already been replaced")));
@@ -172,12 +172,12 @@ impl State {
         }
     }
 
-    /// Gives the registry's seats to these nodes.
+    /// Assigns the registry's replicas to these nodes.
     pub(super) fn plan_seats(&mut self, command: &PlanSeats) -> Answer {
-        let seated: BTreeSet<u64> = self.registry_seats().map(|(node, _)| node.0).collect();
+        let members: BTreeSet<u64> = self.registry_seats().map(|(node, _)| node.0).collect();
         let present = &command.present;
         let wanted = &command.nodes;
-        if present.iter().copied().collect::<BTreeSet<_>>() != seated {
+        if present.iter().copied().collect::<BTreeSet<_>>() != members {
             return Err(not_now("the registry's voters have changed since the plan was made"));
         }
         let wanted: BTreeSet<u64> = wanted.iter().copied().collect();
@@ -187,12 +187,12 @@ impl State {
         if let Some(unknown) = wanted.iter().find(|id| self.node(NodeId(**id)).is_none()) {
             return Err(error(ErrorCode::NotFound, format!("there is no node with ID {}", NodeId(*unknown))));
         }
-        for id in seated.symmetric_difference(&wanted) {
-            let mut node = self.node(NodeId(*id)).expect("seats and plan name known nodes").clone();
+        for id in members.symmetric_difference(&wanted) {
+            let mut node = self.node(NodeId(*id)).expect("members and planned nodes are registered").clone();
             if wanted.contains(id) {
                 (node.registry_replica_id, node.registry_votes) = (self.allocate_replica_id(), false);
             } else {
-                // It votes on until the group has let it go: `seats_taken` says so.
+                // The node keeps voting until the Raft group has removed it, which `seats_taken` records.
                 node.registry_replica_id = 0;
             }
             self.put_node(node);
@@ -200,7 +200,8 @@ impl State {
         DONE
     }
 
-    /// Notes which seats vote. What is said of others is of before the last plan, and has no effect.
+    /// Records which registry replicas vote. Replica IDs that are not assigned predate the latest plan, and are
+    /// ignored.
     pub(super) fn seats_taken(&mut self, command: &SeatsTaken) -> Answer {
         let votes = |node: &NodeRecord| command.replica_ids.contains(&node.registry_replica_id);
         let changed: Vec<NodeRecord> =
@@ -239,11 +240,11 @@ fn check_bootstrap(level: u32, command: &Bootstrap) -> Result<(), Error> {
     if ids.len() < command.nodes.len() || names.len() < command.nodes.len() {
         return Err(invalid("two nodes have the same ID or name"));
     }
-    let mut seats: Vec<_> = command.nodes.iter().map(|node| node.registry_replica_id).filter(|id| *id != 0).collect();
-    seats.sort_unstable();
-    if seats.is_empty() || seats.len() > REGISTRY_SEATS_MAX || !seats.iter().copied().eq(1..=seats.len() as u64) {
+    let mut replica_ids: Vec<_> = command.nodes.iter().map(|node| node.registry_replica_id).filter(|id| *id != 0).collect();
+    replica_ids.sort_unstable();
+    if replica_ids.is_empty() || replica_ids.len() > REGISTRY_SEATS_MAX || !replica_ids.iter().copied().eq(1..=replica_ids.len() as u64) {
         return Err(invalid(format!(
-            "registry replica ids are {seats:?}: use 1..=k with k up to {REGISTRY_SEATS_MAX}"
+            "registry replica ids are {replica_ids:?}: use 1..=k with k up to {REGISTRY_SEATS_MAX}"
         )));
     }
     Ok(())
@@ -254,18 +255,18 @@ pub fn holds_replicas(node: &NodeRecord) -> bool {
     !node.edge && !node.draining
 }
 
-/// Whether a node is there as far as the registry knows: of those that take part in gossip, that knows more.
+/// Whether a node is present according to the registry. For nodes that take part in gossip, gossip is more accurate.
 pub fn is_present(node: &NodeRecord) -> bool {
     !node.edge || node.follows != 0
 }
 
-/// Whether a node takes part in gossip: all do but edge nodes, and these do, too, and follow themselves, while they hold
-/// replicas from another time.
+/// Whether a node takes part in gossip. Edge nodes do so only while they still hold replicas from an earlier role, and
+/// then follow themselves.
 pub fn gossips(node: &NodeRecord) -> bool {
     !node.edge || node.follows == node.id
 }
 
-/// What a node says of itself: the rest of its record is the registry's.
+/// Returns the fields that a node reports about itself, and clears those that the registry manages.
 pub fn own_record(node: NodeRecord) -> NodeRecord {
     NodeRecord { registry_replica_id: 0, registry_votes: false, draining: false, successor: String::new(), ..node }
 }
@@ -321,7 +322,7 @@ fn check_renewal(known: &NodeRecord, node: &NodeRecord) -> Result<(), Error> {
     Ok(())
 }
 
-/// Which start of its node a record tells of.
+/// Returns the start of the node that a record describes.
 pub fn start_of(node: &NodeRecord) -> Start {
     Start { generation: Generation(node.generation), id: node.start }
 }

@@ -1,4 +1,4 @@
-//! Observers that have a name: who has observed a topic, and when last.
+//! Named observers: which have observed a topic, and when they were last seen.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ impl State {
         of_topic.map(|(_, record)| &**record)
     }
 
-    /// Notes who is connected now. What is of a topic that has gone, or has no good name, is passed over: nobody waits to hear
-    /// of it. Where a topic has too many, the one that was away longest is forgotten.
+    /// Records the observers that are connected. Silently skips deleted topics and invalid names, because no client
+    /// waits for the result. If a topic is at its limit, evicts the least recently seen observer.
     pub(super) fn observers_seen(&mut self, command: &ObserversSeen) -> Answer {
         for seen in &command.seen {
             let topic = TopicId(seen.topic);
@@ -41,7 +41,7 @@ impl State {
         DONE
     }
 
-    /// Returns whether it was there.
+    /// Returns whether the observer was already present.
     pub(super) fn put_observer(&mut self, observer: ObserverRecord) -> bool {
         let key = (TopicId(observer.topic), observer.name.clone());
         self.observers.insert(key, Arc::new(observer)).is_some()

@@ -1,4 +1,4 @@
-//! Quotas: what the clients of a namespace may take. How rates are counted is `crate::quota`.
+//! Stores namespace quotas. [`crate::quota`] enforces the rates.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl State {
         self.quotas.values().filter_map(|record| record.quota.as_ref())
     }
 
-    /// Says anew what a namespace may take; nothing bounds it once all is 0.
+    /// Replaces a namespace's quota. A quota whose limits are all 0 is removed.
     pub(super) fn set_quota(&mut self, quota: Option<&Quota>) -> Answer {
         let mut quota = quota.cloned().unwrap_or_default();
         quota.namespace = names::namespace_or_default(&quota.namespace).to_owned();
@@ -32,7 +32,7 @@ impl State {
             return DONE;
         }
         let former = self.quota(&quota.namespace);
-        // Without such a quota nobody tells it.
+        // Usage is reported only while there is a storage quota, so the old value would become stale.
         let stored_bytes = former.filter(|_| quota.stored_bytes_max > 0).map_or(0, |record| record.stored_bytes);
         let known = former.map(|record| record.slot);
         let is_free = |slot: &u32| self.quotas.values().all(|record| record.slot != *slot);
@@ -41,7 +41,7 @@ impl State {
         DONE
     }
 
-    /// Notes what namespaces store that have a quota for it.
+    /// Records the stored bytes of the namespaces that have a storage quota.
     pub(super) fn bytes_stored(&mut self, command: &BytesStored) -> Answer {
         for NamespaceBytes { namespace, bytes } in &command.stored {
             let bounds = |record: &&Arc<QuotaRecord>| record.quota.as_ref().is_some_and(|it| it.stored_bytes_max > 0);
@@ -53,7 +53,7 @@ impl State {
         DONE
     }
 
-    /// Refuses one more topic to a namespace that has as many as it may.
+    /// Rejects a new topic if the namespace has reached its topic quota.
     pub(super) fn check_quota_of_topics(&self, namespace: &str) -> Result<(), Error> {
         let quota = self.quota(namespace).and_then(|record| record.quota.as_ref());
         let max = quota.map_or(0, |quota| quota.topics_max);
@@ -64,7 +64,7 @@ impl State {
             "namespace {namespace} has reached its topic quota of {max}; delete topics or raise the quota (`weft \
              namespace quota set`)"
         );
-        // To try again is of no use before somebody has changed something.
+        // A retry cannot succeed until topics are deleted or the quota is raised.
         let refusal = over(ErrorCode::Overloaded, "quota.topics_max", max.into(), message);
         Err(Error { retry: Retry::Never.into(), ..refusal })
     }

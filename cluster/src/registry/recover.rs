@@ -1,4 +1,4 @@
-//! The cluster goes on with what is left of it, after a majority was lost for good.
+//! Recovery from the permanent loss of a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,14 +9,15 @@ use super::State;
 use super::apply::{Answer, DONE, invalid};
 use crate::ids::{NodeId, ShardId};
 
-/// The registry that goes on may lack its newest entries. Ids that were given out in them must not be given again: shards may
-/// still hold what belongs to them.
+/// The surviving registry may lack its newest entries. IDs that those entries assigned must not be reused, because
+/// shards may still hold their data.
 const IDS_SKIPPED: u32 = 1 << 20;
-/// Ids are counted up: no cluster comes this far.
+/// Replica IDs are assigned sequentially, so no real cluster reaches this value.
 const REPLICA_ID_MAX: u64 = 1 << 62;
 
 impl State {
-    /// Takes out all nodes but those that go on, leaves the registry to one of them, and each shard to what is left of it.
+    /// Removes all nodes except the survivors, makes one of them the registry's only voter, and reduces each shard to
+    /// its surviving replicas.
     pub(super) fn recover(&mut self, command: &Recover) -> Answer {
         let stay: BTreeSet<u64> = command.nodes.iter().copied().collect();
         if command.cluster_id == 0 || !stay.contains(&command.registry) || self.node(NodeId(command.registry)).is_none()

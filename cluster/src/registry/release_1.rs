@@ -1,8 +1,8 @@
 //! Compatibility with release 1: its stored state, its log entries, and clusters in which it still runs.
 //!
-//! Release 1 knows less than all of feature level 1. It has no group settings other than the ack deadline, no dead-letter topics and
-//! no `PlanSeats`, and it assigns registry seats as a side effect of `RegisterNode`. Replicas must reach the same state from the
-//! same log, so these rules apply for as long as the registry lists such a node.
+//! Release 1 supports only part of feature level 1. It has no group settings other than the ack deadline, no
+//! dead-letter topics and no `PlanSeats`, and it assigns registry voters as a side effect of `RegisterNode`. Replicas
+//! must reach the same state from the same log, so these rules apply for as long as the registry lists such a node.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::delivery::Config;
 use crate::errors::error;
 use crate::ids::NodeId;
 
-/// The smallest and the largest number of registry seats that release 1 keeps filled.
-const SEATS_MIN: usize = 3;
-const SEATS_MAX: usize = 5;
+/// The smallest and the largest number of registry voters that release 1 maintains.
+const SEATS_MIN/*=>VOTERS_MIN*/: usize = 3;
+const SEATS_MAX/*=>VOTERS_MAX*/: usize = 5;
 
 /// Returns a group's settings from a message of any release. Release 1 writes only `ack_deadline_ms`, where 0 is the default.
 pub fn stored_group_settings(settings: Option<GroupSettings>, ack_deadline_ms: u32) -> GroupSettings {
@@ -95,15 +95,15 @@ impl State {
         }
     }
 
-    /// Assigns seats as release 1 does: up to three, or up to the next odd number, and only if there are enough nodes. The zone with the
-    /// fewest seats goes first, then the lowest node ID.
-    pub(super) fn fill_release_1_seats(&mut self) {
+    /// Assigns voters as release 1 does: up to three, or up to the next odd number, and only if there are enough nodes.
+    /// The zone with the fewest voters goes first, then the lowest node ID.
+    pub(super) fn fill_release_1_seats/*=>fill_release_1_voters*/(&mut self) {
         if !self.has_release_1_node() {
             return;
         }
-        let seats = self.registry_seats().count();
-        let wanted = (seats | 1).clamp(SEATS_MIN, SEATS_MAX);
-        let missing = if self.nodes.len() < wanted { 0 } else { wanted.saturating_sub(seats) };
+        let members = self.registry_seats().count();
+        let wanted = (members | 1).clamp(SEATS_MIN, SEATS_MAX);
+        let missing = if self.nodes.len() < wanted { 0 } else { wanted.saturating_sub(members) };
         for _ in 0..missing {
             let mut in_zone: BTreeMap<&str, usize> = BTreeMap::new();
             for node in self.nodes().filter(|node| node.registry_replica_id != 0) {
@@ -111,15 +111,16 @@ impl State {
             }
             let vacant = self.nodes().filter(|node| node.registry_replica_id == 0);
             let best = vacant.min_by_key(|node| (in_zone.get(node.zone.as_str()).copied().unwrap_or(0), node.id));
-            let best = best.expect("there are more nodes than seats").clone();
+            let best = best.expect("there are more nodes than voters").clone();
             let registry_replica_id = self.allocate_replica_id();
             self.put_node(NodeRecord { registry_replica_id, ..best });
         }
         self.mark_seats_as_voters();
     }
 
-    /// Release 1 does not record which seats vote, and never proposes `SeatsTaken`: all of its seats count as voters.
-    pub(super) fn mark_seats_as_voters(&mut self) {
+    /// Release 1 does not record which members vote, and never proposes `SeatsTaken`, so all of its members count as
+    /// voters.
+    pub(super) fn mark_seats_as_voters/*=>mark_members_as_voters*/(&mut self) {
         let unmarked = self.nodes().filter(|node| node.registry_replica_id != 0 && !node.registry_votes);
         for node in unmarked.cloned().collect::<Vec<_>>() {
             self.put_node(NodeRecord { registry_votes: true, ..node });

@@ -23,7 +23,7 @@ impl State {
         self.schedule_by_id(*id).map(Arc::as_ref)
     }
 
-    /// A schedule by id. The same `Arc` for as long as nothing of it changes.
+    /// A schedule by ID. The `Arc` stays the same until the schedule changes.
     pub fn schedule_by_id(&self, id: ScheduleId) -> Option<&Arc<ScheduleRecord>> {
         self.schedules.get(&id)
     }
@@ -40,12 +40,12 @@ impl State {
         ids.into_iter().flat_map(OrdSet::iter).filter_map(|id| self.schedule_by_id(*id).map(Arc::as_ref))
     }
 
-    /// Whether a schedule was there in this prefix of the log and is no more. False for one that may be too new for it.
+    /// Whether a schedule was deleted. False for an ID that this state has not assigned yet.
     pub fn schedule_gone(&self, id: ScheduleId) -> bool {
         id.0 < self.next_schedule_id && !self.schedules.contains_key(&id)
     }
 
-    /// What its times mean was checked before it was proposed: another version of the time zones must not decide otherwise here.
+    /// The schedule's times are validated before the proposal, because replicas may have different time zone databases.
     pub(super) fn create_schedule(&mut self, command: &CreateSchedule) -> Answer {
         let schedule = command.schedule.clone().unwrap_or_default();
         let namespace = names::namespace_or_default(&schedule.namespace).to_owned();
@@ -71,7 +71,7 @@ impl State {
         Ok(Outcome::Schedule(record))
     }
 
-    /// Pauses a schedule, or ends that. What was due in a pause is not made up for.
+    /// Pauses or resumes a schedule. Ticks that were due during a pause are not caught up.
     pub(super) fn pause_schedule(&mut self, command: &PauseSchedule) -> Answer {
         let unknown = || unknown(&command.namespace, &command.name);
         let mut record = self.schedule(&command.namespace, &command.name).ok_or_else(unknown)?.clone();
@@ -84,7 +84,7 @@ impl State {
         Ok(Outcome::Schedule(record))
     }
 
-    /// Forgets a schedule. Its shard does when it sees it gone.
+    /// Deletes a schedule. Its shard drops it when it sees the deletion.
     pub(super) fn delete_schedule(&mut self, command: &DeleteSchedule) -> Answer {
         let record = self.schedule(&command.namespace, &command.name).cloned();
         let record = record.ok_or_else(|| unknown(&command.namespace, &command.name))?;
@@ -157,8 +157,9 @@ fn check(schedule: &Schedule) -> Result<(), Error> {
     Ok(())
 }
 
-/// The partition of `topic` that a schedule publishes to: that of its event's key, or, without one, of its own name.
-pub fn place_of(record: &ScheduleRecord, topic: &TopicRecord) -> PartitionId {
+/// Returns the partition that a schedule publishes to. It is chosen by the event's key, or by the schedule's name if
+/// there is no key.
+pub fn place_of/*=>schedule_partition*/(record: &ScheduleRecord, topic: &TopicRecord) -> PartitionId {
     let schedule = record.schedule.as_ref();
     let key = schedule.and_then(|schedule| schedule.event.as_ref()).map(|event| &event.key[..]);
     let name = schedule.map_or(&b""[..], |schedule| schedule.name.as_bytes());

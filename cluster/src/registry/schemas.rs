@@ -1,4 +1,5 @@
-//! Schemas of topics. What they mean is checked before they are proposed: another version of a library must not decide otherwise here.
+//! Stores topic schemas. Their content is validated before the proposal, because replicas may have different library
+//! versions.
 
 use std::sync::Arc;
 
@@ -59,7 +60,7 @@ impl State {
         DONE
     }
 
-    /// False if there was none.
+    /// Returns false if the topic had no schema.
     pub(super) fn drop_schema(&mut self, topic: TopicId) -> bool {
         let dropped = self.schemas.remove(&topic);
         self.schemas_bytes -= dropped.as_ref().map_or(0, |record| record.encoded_len());

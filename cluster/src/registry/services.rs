@@ -34,18 +34,18 @@ pub struct Service {
 }
 
 impl Service {
-    /// Its record; `grpc_services` is never empty: of a Thrift service it holds the service's own name, of an HTTP service that and
-    /// its routes.
+    /// Returns the service's record. Its `grpc_services` is never empty: a Thrift service has its own name there, and
+    /// an HTTP service its name and its routes.
     pub fn record(&self) -> &ServiceRecord {
         &self.record
     }
 
-    /// The gRPC service names that calls may name; none of a service of another protocol.
+    /// Returns the gRPC service names that calls can use. Empty for other protocols.
     pub fn grpc_services(&self) -> &[String] {
         if names::is_grpc(&self.record.name) { &self.record.grpc_services } else { &[] }
     }
 
-    /// Of an HTTP service: which requests it takes, as "http://shop.example/cart"; "*" is any host.
+    /// Returns the routes of an HTTP service, such as "http://shop.example/cart". The host "*" matches any host.
     pub fn http_routes(&self) -> &[String] {
         // The first is its own name.
         if self.record.name.starts_with(names::HTTP) {
@@ -75,7 +75,7 @@ impl Service {
         self.record.oneway_methods.iter().any(|entry| entry.split_once('/').is_some_and(|(_, name)| name == method))
     }
 
-    /// The fields that lead to the key of a Thrift method's calls, by their ids: that of an argument, then of fields in it.
+    /// Returns the path of field IDs to the call key of a Thrift method: first an argument, then fields nested in it.
     pub fn key_fields(&self, thrift_service: &str, method: &str) -> Option<Vec<i16>> {
         let fields = |entry: &String| {
             let (named, fields) = entry.split_once('=')?;
@@ -84,12 +84,12 @@ impl Service {
         self.record.call_keys.iter().find_map(fields)
     }
 
-    /// Where requests to an HTTP service have their key: the first place that has something.
+    /// Returns the locations of the call key in HTTP requests. The first that has a value is used.
     pub fn http_keys(&self) -> impl Iterator<Item = HttpKey<'_>> {
         self.record.call_keys.iter().filter_map(|entry| HttpKey::of(entry.split_once('=')?.1))
     }
 
-    /// Whether it stays when its last instance goes: something is set that a new one would not have.
+    /// Whether the service has non-default settings, which keep it registered after its last instance is removed.
     fn has_settings(&self) -> bool {
         let usual = matches!(self.record.balance(), Balance::Unspecified | Balance::LeastRequest);
         let record = &self.record;
@@ -140,7 +140,7 @@ impl State {
         self.instances.get(&id)
     }
 
-    /// Whether an instance was there in this prefix of the log and is no more. False for one that may be too new for it.
+    /// Whether an instance was removed. False for an ID that this state has not assigned yet.
     pub fn instance_gone(&self, id: InstanceId) -> bool {
         id.0 > 0 && id.0 < self.next_instance_id && !self.instances.contains_key(&id)
     }
@@ -150,8 +150,8 @@ impl State {
         self.instances.values()
     }
 
-    /// What has become of the instances since `older`: each that differs, as it was and as it is. Costs only what it
-    /// returns while the two share most of their trees.
+    /// Returns the old and the new record of each instance that differs from `older`. The cost is proportional to the
+    /// changes, as long as the two states share most of their trees.
     pub fn instances_since<'a>(
         &'a self,
         older: &'a State,
@@ -234,8 +234,8 @@ impl State {
         DONE
     }
 
-    /// What a change of an instance's health is stamped with. Nodes of level 1 do not know the field, and would hold another
-    /// registry.
+    /// Returns the timestamp for a health change. It is 0 at feature level 1, whose nodes do not know the field and
+    /// would diverge.
     fn health_changes_at(&self) -> i64 {
         if self.level >= 2 { self.log_time.0 } else { 0 }
     }
@@ -268,7 +268,7 @@ impl State {
         DONE
     }
 
-    /// The names of an HTTP service that is to have these routes, and no others.
+    /// Validates routes that replace those of an HTTP service, and returns all of its lookup names.
     fn routes(&self, service: &ServiceRecord, routes: &[String]) -> Result<Vec<String>, Error> {
         let names = check::routes(&service.name, routes)?;
         self.check_holders(&service.namespace, &service.name, &names)?;
@@ -301,8 +301,8 @@ impl State {
         self.instances.insert(id, Arc::new(instance));
     }
 
-    /// Takes a service out that nothing is left of.
-    fn end_service(&mut self, namespace: &str, name: &str) {
+    /// Removes a service if it has no instances, declaration or settings.
+    fn end_service/*=>remove_service_if_unused*/(&mut self, namespace: &str, name: &str) {
         let left = |service: &Service| {
             !service.instances.is_empty() || service.record.declaration.is_some() || service.has_settings()
         };
@@ -321,7 +321,7 @@ impl State {
         self.forget(namespace, &service.record.grpc_services);
     }
 
-    /// Has a service found by none of its names, until it is put again.
+    /// Removes a service's lookup names from the index, until `put_service` adds them again.
     fn forget_names(&mut self, namespace: &str, name: &str) {
         let record = self.service(namespace, name).map(|service| service.record.clone());
         if let Some(record) = record {
@@ -339,19 +339,19 @@ impl State {
         }
     }
 
-    /// Whether a service may have these names beside those that it has: none is another's, and they are not too many.
+    /// Checks that a service can add these names: no other service has them, and they stay within the limit.
     fn check_free(&self, namespace: &str, service: &str, grpc_services: &[String]) -> Result<(), Error> {
         self.check_holders(namespace, service, grpc_services)?;
         let known = self.service(namespace, service).map_or(&[][..], |known| &known.record.grpc_services);
         let new = grpc_services.iter().filter(|name| !known.contains(name)).count();
         if known.len() + new > GRPC_SERVICES_MAX {
-            let what = if service.starts_with(names::HTTP) { "routes" } else { "gRPC service names" };
-            return Err(full(&format!("{what} of this service"), GRPC_SERVICES_MAX));
+            let kind = if service.starts_with(names::HTTP) { "routes" } else { "gRPC service names" };
+            return Err(full(&format!("{kind} of this service"), GRPC_SERVICES_MAX));
         }
         Ok(())
     }
 
-    /// Whether none of these names is another service's.
+    /// Checks that none of these names belongs to another service.
     fn check_holders(&self, namespace: &str, service: &str, grpc_services: &[String]) -> Result<(), Error> {
         for name in grpc_services {
             let holder = self.service_of_grpc(namespace, name).filter(|holder| holder.record.name != service);

@@ -1,4 +1,4 @@
-//! The shard table: which replicas each shard has, and which it should come to have.
+//! The shard table: each shard's current replicas, and the target of a move in progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,24 +14,24 @@ use super::limits::REPLICATION_MAX;
 use crate::errors::error;
 use crate::ids::{NodeId, RaftGroup, ShardId};
 
-/// The node of a shard whose replica has failed, while its successor there is being filled.
-pub(crate) fn refilled(row: &ShardRecord) -> Option<NodeId> {
+/// Returns the node on which a failed replica of the shard is being rebuilt, if any.
+pub(crate) fn refilled/*=>rebuilding_node*/(row: &ShardRecord) -> Option<NodeId> {
     let has_successor =
         |old: &&ReplicaRecord| row.target.iter().any(|new| new.node == old.node && new.replica_id != old.replica_id);
     row.replicas.iter().find(has_successor).map(|failed| NodeId(failed.node))
 }
 
 impl State {
-    /// Whether a shard has a replica on `node`, and no majority without those on it and on `failed`. Nodes that are known may come back,
-    /// and count.
-    pub(crate) fn strands(&self, row: &ShardRecord, node: NodeId, failed: Option<NodeId>) -> bool {
+    /// Whether a shard has a replica on `node`, and would have no quorum without `node` and `failed`. Registered nodes
+    /// count even if they are down, because they may return.
+    pub(crate) fn strands/*=>would_lose_quorum*/(&self, row: &ShardRecord, node: NodeId, failed: Option<NodeId>) -> bool {
         let mut holders = row.replicas.iter().map(|replica| NodeId(replica.node));
         let counts = |holder: &NodeId| *holder != node && Some(*holder) != failed && self.node(*holder).is_some();
         holders.clone().filter(counts).count() * 2 <= row.replicas.len() && holders.any(|holder| holder == node)
     }
 
-    /// Takes new rows, all or none. A shard without replicas gets them; one that has some gets a target, which
-    /// replaces the target of a move that is under way.
+    /// Applies all rows of a plan, or none. A shard without replicas gets the planned ones. Any other gets them as its
+    /// target, which replaces that of a move in progress.
     pub(super) fn plan_shards(&mut self, command: &PlanShards) -> Answer {
         if command.base_version != self.shards_version {
             return Err(not_now(format!(
@@ -56,7 +56,7 @@ impl State {
         DONE
     }
 
-    /// Notes that a shard's voters are these replicas now. The target is cleared once it is reached.
+    /// Records a shard's current voters. Clears the target once it is reached.
     pub(super) fn shard_moved(&mut self, command: &ShardMoved) -> Answer {
         let id = ShardId(command.shard);
         let Some(row) = self.shard(id) else {
@@ -73,11 +73,11 @@ impl State {
         }
         let reached = row.target.is_empty() || ids(&row.target) == voters;
         let target = if reached { Vec::new() } else { row.target.clone() };
-        // Kept in the order of the plan, so that a row reads the same before and after its move.
+        // Keep the plan's order, so that a row reads the same before and after its move.
         let ordered: BTreeMap<usize, ReplicaRecord> = {
-            let places = known().map(|replica| replica.replica_id).collect::<Vec<_>>();
-            let place = |id: u64| places.iter().position(|known| *known == id).unwrap_or(usize::MAX);
-            replicas.into_iter().map(|(id, replica)| (place(id), replica)).collect()
+            let order = known().map(|replica| replica.replica_id).collect::<Vec<_>>();
+            let rank = |id: u64| order.iter().position(|known| *known == id).unwrap_or(usize::MAX);
+            replicas.into_iter().map(|(id, replica)| (rank(id), replica)).collect()
         };
         let record = ShardRecord {
             shard: row.shard,
@@ -92,9 +92,11 @@ impl State {
         DONE
     }
 
-    /// Gives a node a new replica of a group in place of one whose data failed a check: what it has forgotten it must
-    /// not vote on again under the old id. One at a time in a group, and never the only one, whose data somebody may
-    /// still want to look at.
+    /// Gives a node a new replica in place of one whose data is corrupt. The old one may have forgotten votes, so its
+    /// ID must not vote again.
+    ///
+    /// Only one replica of a shard is replaced at a time, and never the only one, whose data an operator may still want
+    /// to inspect.
     pub(super) fn replace_replica(&mut self, command: &ReplaceReplica) -> Answer {
         let group = RaftGroup(command.group);
         let failed = command.replica_id;
@@ -121,7 +123,7 @@ impl State {
         DONE
     }
 
-    /// Notes who should lead a shard, as a person has chosen. Plans keep it as long as no replica moves.
+    /// Records an operator's choice of a shard's leader. Plans keep it as long as no replica moves.
     pub(super) fn prefer_leader(&mut self, command: &PreferLeader) -> Answer {
         let id = ShardId(command.shard);
         let Some(row) = self.shard(id) else {
@@ -164,8 +166,8 @@ impl State {
 
     fn planned_row(&mut self, row: &PlannedShard) -> ShardRecord {
         let old = self.shard(ShardId(row.shard)).cloned().unwrap_or_default();
-        // A node that has a replica, or is getting one, keeps its id: the data it has counts. Where it is getting one
-        // in place of one that failed, the new one counts.
+        // A node that has or is getting a replica keeps that ID, so its data is reused. If a failed replica is being
+        // rebuilt, the new ID wins.
         let held: BTreeMap<u64, u64> =
             old.replicas.iter().chain(&old.target).map(|replica| (replica.node, replica.replica_id)).collect();
         let wanted: Vec<ReplicaRecord> = row

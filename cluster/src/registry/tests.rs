@@ -1,4 +1,4 @@
-//! Commands and what they leave, alone and in random histories.
+//! Tests of registry commands, singly and in random histories.
 
 mod access;
 mod answered;
@@ -41,7 +41,7 @@ impl Log {
     }
 
     /// Three nodes, ids 1 to 3, in zones a, b and c; 8 shards; three replicas each.
-    fn founded() -> Log {
+    fn founded/*=>bootstrapped*/() -> Log {
         let mut log = Log::new();
         assert!(log.ok(bootstrap(3)).is_none());
         log
@@ -60,7 +60,7 @@ impl Log {
         outcome.expect("every command has an outcome")
     }
 
-    /// Runs what must succeed; the record it answers with, if it does.
+    /// Runs a command that must succeed, and returns its record, if any.
     fn ok(&mut self, command: Command) -> Option<Outcome> {
         match self.run(command.clone()) {
             Outcome::Error(error) => panic!("{command:?} failed: {error:?}"),
@@ -69,7 +69,7 @@ impl Log {
         }
     }
 
-    /// Runs what must be refused, and changes nothing but position and time.
+    /// Runs a command that must be rejected, and checks that only the position and the log time change.
     fn refused(&mut self, command: Command) -> Error {
         let before = self.state.to_proto();
         let Outcome::Error(error) = self.run(command.clone()) else { panic!("{command:?} was not refused") };
@@ -155,12 +155,12 @@ fn row(state: &State, shard: u32) -> (Vec<(u64, u64)>, Vec<(u64, u64)>) {
     (pairs(&row.replicas), pairs(&row.target))
 }
 
-fn seats(state: &State) -> Vec<(u64, u64)> {
+fn seats/*=>registry_members*/(state: &State) -> Vec<(u64, u64)> {
     state.registry_seats().map(|(node, replica)| (node.0, replica)).collect()
 }
 
 #[test]
-fn a_cluster_is_founded_once_and_before_all_else() {
+fn bootstrap_runs_once_and_before_other_commands() {
     let mut log = Log::new();
     log.refused_with(create("t", 1), ErrorCode::FailedPrecondition, "not bootstrapped");
     let mut wrong = |change: fn(&mut Bootstrap), part: &str| {
@@ -186,11 +186,11 @@ fn a_cluster_is_founded_once_and_before_all_else() {
 }
 
 #[test]
-fn a_name_with_a_new_folder_supersedes_the_old_one() {
+fn a_new_data_directory_supersedes_the_old_one_of_its_name() {
     let mut log = Log::founded();
     log.ok(register(NodeRecord { generation: 4, client_address: "h:7400".into(), ..node(2, "n2", "b") }));
     assert_eq!(log.state.node(NodeId(2)).expect("renewed").client_address, "h:7400");
-    assert_eq!(log.state.node(NodeId(2)).expect("renewed").registry_replica_id, 2, "a renewal keeps the seat");
+    assert_eq!(log.state.node(NodeId(2)).expect("renewed").registry_replica_id, 2, "a renewal keeps the replica ID");
     log.refused_with(
         register(NodeRecord { generation: 3, ..node(2, "n2", "b") }),
         ErrorCode::NodeRefused,
@@ -205,8 +205,8 @@ fn a_name_with_a_new_folder_supersedes_the_old_one() {
     log.refused_with(register(node(2, "other", "b")), ErrorCode::NodeRefused, "belongs to node \"n2\"");
     log.ok(register(node(22, "n2", "b")));
     assert!(log.state.node(NodeId(2)).is_none());
-    assert_eq!(log.state.node_by_name("n2").expect("the new folder").id, 22);
-    assert_eq!(seats(&log.state), [(1, 1), (3, 3), (22, 4)], "the seat is a new replica");
+    assert_eq!(log.state.node_by_name("n2").expect("the new data directory").id, 22);
+    assert_eq!(seats(&log.state), [(1, 1), (3, 3), (22, 4)], "the voter gets a new replica ID");
     log.refused_with(
         register(NodeRecord { generation: 9, ..node(2, "n2", "b") }),
         ErrorCode::NodeRefused,
@@ -233,7 +233,7 @@ fn nodes_are_checked() {
 }
 
 #[test]
-fn seats_go_to_the_nodes_that_the_plan_names() {
+fn registry_members_follow_the_plan() {
     let plan = |present: &[u64], nodes: &[u64]| {
         Command::PlanSeats(PlanSeats { present: present.to_vec(), nodes: nodes.to_vec() })
     };
@@ -248,11 +248,11 @@ fn seats_go_to_the_nodes_that_the_plan_names() {
     log.refused_with(plan(&[1, 2, 3], &[]), ErrorCode::InvalidArgument, "use 1 to 7");
     log.refused_with(plan(&[1, 2, 3], &[1, 9]), ErrorCode::NotFound, "no node");
     log.ok(plan(&[1, 2, 3], &[1, 2, 4]));
-    assert_eq!(seats(&log.state), [(1, 1), (2, 2), (4, 4)], "a seat that moves is a new replica");
+    assert_eq!(seats(&log.state), [(1, 1), (2, 2), (4, 4)], "a moved voter gets a new replica ID");
     let voters = |log: &Log| log.state.registry_voters().map(|node| node.0).collect::<Vec<_>>();
-    assert_eq!(voters(&log), [1], "the others are being filled");
+    assert_eq!(voters(&log), [1], "the others are catching up");
     log.ok(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1, 2, 3] }));
-    assert_eq!(voters(&log), [1, 2], "replica 3 has no seat any more");
+    assert_eq!(voters(&log), [1, 2], "replica 3 is not assigned any more");
     let again = NodeRecord { generation: 5, ..node(2, "n2", "a") };
     log.ok(register(again));
     assert_eq!(voters(&log), [1, 2], "a start changes nothing");
@@ -386,21 +386,21 @@ fn a_plan_gives_replicas_then_targets() {
     log.ok(plan(1, &[(0, &[1, 2, 4])]));
     assert_eq!(row(&log.state, 0), (vec![(4, 1), (5, 2), (6, 3)], vec![(4, 1), (5, 2), (9, 4)]));
     log.ok(plan(2, &[(0, &[4, 1, 3])]));
-    assert_eq!(row(&log.state, 0).1, [(9, 4), (4, 1), (6, 3)], "what is being filled keeps its id");
+    assert_eq!(row(&log.state, 0).1, [(9, 4), (4, 1), (6, 3)], "a replica that is catching up keeps its ID");
     log.refused_with(moved(0, &[9, 99]), ErrorCode::FailedPrecondition, "does not contain all");
     log.refused_with(moved(1, &[9]), ErrorCode::NotFound, "no row");
     log.ok(moved(0, &[4, 6, 9]));
     assert_eq!(row(&log.state, 0), (vec![(9, 4), (4, 1), (6, 3)], vec![]));
     assert_eq!(log.state.shards_version(), 4);
     log.ok(moved(0, &[9, 6, 4]));
-    assert_eq!(log.state.shards_version(), 4, "said twice");
+    assert_eq!(log.state.shards_version(), 4, "a repeat changes nothing");
     log.ok(plan(4, &[(0, &[1, 3, 4])]));
     assert_eq!(row(&log.state, 0).1, [], "only the preferred leader changes");
     assert_eq!(log.state.shard(ShardId(0)).expect("a row").preferred, 1);
 }
 
 #[test]
-fn a_person_chooses_who_leads() {
+fn an_operator_chooses_the_preferred_leader() {
     let prefer = |shard, node| Command::PreferLeader(PreferLeader { shard, node });
     let preferred = |log: &Log| log.state.shard(ShardId(0)).expect("a row").preferred;
     let mut log = Log::founded();
@@ -410,9 +410,9 @@ fn a_person_chooses_who_leads() {
     log.ok(prefer(0, 2));
     assert_eq!((preferred(&log), log.state.shards_version()), (2, 2), "a plan of the table before is refused");
     log.ok(prefer(0, 2));
-    assert_eq!(log.state.shards_version(), 2, "said twice");
+    assert_eq!(log.state.shards_version(), 2, "a repeat changes nothing");
     log.refused_with(prefer(0, 4), ErrorCode::FailedPrecondition, "n4 holds no replica of shard s0 that stays");
-    // While replicas move, those count that are to be there.
+    // During a move, only the target replicas are eligible.
     log.ok(plan(2, &[(0, &[1, 3, 4])]));
     log.refused_with(prefer(0, 2), ErrorCode::FailedPrecondition, "n2 holds no replica");
     log.ok(prefer(0, 4));
@@ -433,7 +433,7 @@ fn a_failed_replica_comes_back_under_a_new_id() {
     log.refused_with(replace(1, 6), ErrorCode::FailedPrecondition, "another replica of shard s0 is being replaced");
     log.refused_with(replace(6, 7), ErrorCode::FailedPrecondition, "the only one");
     log.refused_with(replace(8, 1), ErrorCode::NotFound, "no row");
-    // The one that is being filled may fail as well, and a plan made meanwhile keeps it.
+    // The replacement may fail too. A plan that is made meanwhile keeps its ID.
     log.ok(replace(1, 8));
     assert_eq!(row(&log.state, 0).1, [(4, 1), (9, 2), (6, 3)]);
     log.ok(plan(log.state.shards_version(), &[(0, &[2, 3, 4])]));
@@ -442,13 +442,13 @@ fn a_failed_replica_comes_back_under_a_new_id() {
     assert_eq!(row(&log.state, 0), (vec![(9, 2), (6, 3), (10, 4)], vec![]));
     log.ok(replace(1, 6));
 
-    let seats: Vec<_> = log.state.registry_seats().collect();
-    assert_eq!(seats, [(NodeId(1), 1), (NodeId(2), 2), (NodeId(3), 3)]);
+    let members: Vec<_> = log.state.registry_seats().collect();
+    assert_eq!(members, [(NodeId(1), 1), (NodeId(2), 2), (NodeId(3), 3)]);
     log.ok(replace(0, 2));
     log.refused_with(replace(0, 2), ErrorCode::FailedPrecondition, "already been replaced");
     log.refused_with(replace(0, 0), ErrorCode::FailedPrecondition, "already been replaced");
-    let seats: Vec<_> = log.state.registry_seats().collect();
-    assert_eq!(seats, [(NodeId(1), 1), (NodeId(2), 12), (NodeId(3), 3)]);
+    let members: Vec<_> = log.state.registry_seats().collect();
+    assert_eq!(members, [(NodeId(1), 1), (NodeId(2), 12), (NodeId(3), 3)]);
     check(&log.state);
 }
 
@@ -505,7 +505,7 @@ fn a_clone_stays_as_it_was() {
 }
 
 #[test]
-fn a_state_that_no_registry_wrote_is_refused() {
+fn rejects_invalid_snapshots() {
     let mut log = Log::founded();
     log.ok(create("a", 4));
     log.ok(group(1, "g"));
@@ -516,7 +516,7 @@ fn a_state_that_no_registry_wrote_is_refused() {
     type Change = fn(&mut weft_proto::internal::v1::RegistryState);
     let changes: [(&str, Change); 9] = [
         ("shards", |it| it.shards_total = 3),
-        ("founded", |it| it.cluster_id = 0),
+        ("bootstrapped", |it| it.cluster_id = 0),
         ("node", |it| it.nodes.push(it.nodes[0].clone())),
         ("topic", |it| it.topics.push(it.topics[0].clone())),
         ("partitions", |it| it.topics[0].partitions = u32::MAX),
@@ -533,7 +533,7 @@ fn a_state_that_no_registry_wrote_is_refused() {
     }
 }
 
-/// Any command, right or wrong, over few ids and names, so that they meet.
+/// Generates valid and invalid commands over few IDs and names, so that they collide.
 fn command() -> impl Strategy<Value = Command> {
     let name = || prop::sample::select(vec!["a", "b", "c", "-", ""]).prop_map(String::from);
     let ids = prop::collection::vec(1..8u64, 0..4);
@@ -556,7 +556,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// What holds after every command.
+/// Checks the invariants that hold after every command.
 fn check(state: &State) {
     let mut replica_ids = BTreeMap::new();
     for row in state.shards() {
@@ -567,7 +567,7 @@ fn check(state: &State) {
         }
     }
     for (node, replica_id) in state.registry_seats() {
-        assert!(replica_ids.insert(replica_id, (u32::MAX, node.0)).is_none(), "seats have ids of their own");
+        assert!(replica_ids.insert(replica_id, (u32::MAX, node.0)).is_none(), "registry replicas have unique IDs");
     }
     let partitions: usize = (0..8).map(|shard| state.partitions_of_shard(ShardId(shard)).count()).sum();
     assert_eq!(partitions as u64, state.topics.values().map(|topic| u64::from(topic.partitions)).sum::<u64>());
@@ -583,13 +583,13 @@ proptest! {
         let mut two = Log::founded();
         for (at, command) in commands.into_iter().enumerate() {
             if at == cut {
-                two.state = State::from_proto(two.state.to_proto()).expect("what a registry wrote");
+                two.state = State::from_proto(two.state.to_proto()).expect("a valid snapshot");
             }
             prop_assert_eq!(one.run(command.clone()), two.run(command));
             check(&one.state);
         }
         prop_assert!(one.state == two.state);
-        prop_assert!(State::from_proto(one.state.to_proto()).expect("what a registry wrote") == one.state);
+        prop_assert!(State::from_proto(one.state.to_proto()).expect("a valid snapshot") == one.state);
     }
 }
 

@@ -23,8 +23,8 @@ const RESTORED_ID_MAX: u32 = u32::MAX / 2;
 const FORMER_IDS_MAX: usize = 16;
 
 impl State {
-    /// The topics that have changed since `older`, in themselves, their groups or their schedules, and those that are gone. Costs only
-    /// what it returns while the two share most of their trees.
+    /// Returns the topics that were created, changed or deleted since `older`, or whose groups or schedules were. The
+    /// cost is proportional to the changes, as long as the two states share most of their trees.
     pub fn topics_since(&self, older: &State) -> BTreeSet<TopicId> {
         let topics = changed(&older.topics, &self.topics).map(|topic| topic.id);
         let groups = changed(&older.groups, &self.groups).map(|group| group.topic);
@@ -32,7 +32,8 @@ impl State {
         topics.chain(groups).chain(schedules).map(TopicId).collect()
     }
 
-    /// Whether a topic or a group has come and gone since `older`. It is in neither of the two, so `topics_since` passes it over.
+    /// Whether a topic or group was both created and deleted since `older`. It is in neither state, so `topics_since`
+    /// cannot report it.
     pub fn has_forgotten_since(&self, older: &State) -> bool {
         let mut topics = (older.next_topic_id..self.next_topic_id).map(TopicId);
         let mut groups = (older.next_group_id..self.next_group_id).map(GroupId);
@@ -92,7 +93,7 @@ impl State {
         Ok(Outcome::Topic(record))
     }
 
-    /// Changes what the command has. The topic's shards take it over when they see it.
+    /// Changes the settings that the command specifies. Shards adopt them when they see the new record.
     pub(super) fn configure_topic(&mut self, command: &ConfigureTopic) -> Answer {
         let namespace = names::namespace_or_default(&command.namespace);
         let Some(topic) = self.topic(namespace, &command.name) else {
@@ -158,7 +159,7 @@ impl State {
     }
 }
 
-/// The records that are new or others, and those that are gone.
+/// Returns the records that were added, changed or removed.
 fn changed<'a, K: Ord, V: PartialEq>(older: &'a OrdMap<K, V>, newer: &'a OrdMap<K, V>) -> impl Iterator<Item = &'a V> {
     older.diff(newer).map(|item| match item {
         DiffItem::Add(_, record) | DiffItem::Update { new: (_, record), .. } | DiffItem::Remove(_, record) => record,

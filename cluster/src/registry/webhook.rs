@@ -1,14 +1,15 @@
-//! The URLs of webhooks, which groups may have in place of a service.
+//! Parses webhook URLs, which a group can have as its handler in place of a service.
 
 use weft_batch::shown_url;
 
 use super::limits::WEBHOOK_BYTES_MAX;
 use super::names::{host_and_port, shown};
 
-/// Where a webhook is. Read by rules of our own wherever it is applied: those of a library may change with its version.
+/// The address of a webhook. Parsed without a URL library, because all versions must accept the same URLs when they
+/// apply a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Webhook {
-    /// Whether it is spoken to over TLS.
+    /// Whether the webhook uses TLS.
     pub tls: bool,
     /// host:port.
     pub address: String,
@@ -18,7 +19,7 @@ impl Webhook {
     /// Reads `https://host[:port][/path][?query]`, or the same with `http`.
     ///
     /// # Errors
-    /// One sentence that says what is wrong and what would be right.
+    /// A sentence that names the problem and the rule.
     pub fn read(url: &str) -> Result<Webhook, String> {
         const RULE: &str =
             "use https://host/path without user, password or fragment, and percent-encode non-ASCII characters";
@@ -26,7 +27,7 @@ impl Webhook {
         if url.len() > WEBHOOK_BYTES_MAX {
             return Err(format!("the webhook's URL has {} bytes: use at most {WEBHOOK_BYTES_MAX}", url.len()));
         }
-        // Source: RFC 3986 §2, without the mark of fragments.
+        // The characters of RFC 3986 §2, without `#`.
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-._~:/?[]@!$&'()*+,;=%".contains(c);
         let (scheme, rest) = url.split_once("://").filter(|_| url.chars().all(allowed)).ok_or_else(wrong)?;
         let (tls, port) = match scheme {
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_say_where_webhooks_are() {
+    fn parses_webhook_urls() {
         for (url, tls, address) in [
             ("https://shop.example/events?key=a%20b", true, "shop.example:443"),
             ("https://shop.example?key=1", true, "shop.example:443"),

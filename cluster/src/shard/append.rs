@@ -1,4 +1,4 @@
-//! Appends: a batch is checked, then it gets its offsets.
+//! Appends: verifies each batch, then assigns its offsets.
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Producer, Stamp};
@@ -12,20 +12,18 @@ use super::{AppendResult, Refusal, State, Stored, seen};
 use crate::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, TopicId};
 use crate::key_index::CONDITION_FAILED_MESSAGE;
 
-/// A committed entry holds bytes that are no batch.
+/// A committed entry contains a corrupt batch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("append {index} of the entry, for {partition}, is damaged: {error}")]
 pub struct ApplyError {
-    /// Which append of the entry.
+    /// The index of the append in the entry.
     pub index: usize,
-    /// Its partition.
     pub partition: PartitionId,
-    /// What is wrong.
     pub error: BatchError,
 }
 
-/// An append whose batch is sound.
-pub(super) struct Checked {
+/// An append whose batch has been verified.
+pub(super) struct Checked/*=>CheckedAppend*/ {
     partition: PartitionId,
     /// The events to store; `None` if all are skipped.
     batch: Option<Batch>,
@@ -34,7 +32,7 @@ pub(super) struct Checked {
     verdict: Option<ConditionVerdict>,
     /// Published with ACCEPTED.
     accepted: bool,
-    /// Published with HANDLED: whose work is waited for; empty: that of all.
+    /// If published with HANDLED, the groups to wait for. Empty means all groups.
     awaited: Option<Vec<GroupId>>,
     /// Whether the ID is deduplicated even if the batch is delayed. Never set below feature level 3.
     dedup_delayed: bool,
@@ -85,10 +83,10 @@ pub(super) fn read(packed: Bytes) -> Result<Batch, BatchError> {
 }
 
 impl State {
-    /// Whether a batch could be stored as things are, but for its sequence.
+    /// Checks whether a batch can be stored, without regard to its sequence numbers.
     ///
     /// # Errors
-    /// `UNKNOWN_PARTITION` or `TOO_LARGE`.
+    /// `UNKNOWN_PARTITION`, `TOO_LARGE`, or `FAILED_PRECONDITION` if the partition has no offsets left.
     pub(super) fn admit(&self, id: PartitionId, batch: &Batch) -> Result<(), Refusal> {
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
         let bytes = batch.record_bytes_max();
@@ -130,12 +128,13 @@ impl State {
         };
         let producer = batch.header().producer;
         self.admit(id, batch)?;
-        // A batch that names a log time waits until then.
+        // Before a batch is stored, the log time in its header is the time at which it is due.
         let due = Millis(batch.header().log_time_ms);
         let log_time = self.log_time;
         let is_delayed = due > log_time;
         let window_ms = partition.dedup_window_ms;
-        // A shard's producer brings parked events: each is the copy of another, and has its id.
+        // A shard's producer publishes dead letters. They are copies with the ID of their original, so they are not
+        // deduplicated.
         let deduplicates = window_ms > 0 && !producer.is_some_and(is_shard) && (!is_delayed || append.dedup_delayed);
         let key = deduplicates.then(|| seen::key_of(batch)).flatten();
         if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
@@ -169,7 +168,7 @@ impl State {
             self.awaited.make_room(log_time, batch.count(), groups.len())?;
         }
         self.use_sequences(append, end, epoch, None);
-        let stored = self.store(at, id, batch).expect("there is room for it, as was just seen");
+        let stored = self.store(at, id, batch).expect("`admit` accepted the batch");
         if let Some(key) = key {
             self.seen.note(id, key, stored.base_offset, stored.epoch, log_time);
         }
@@ -204,7 +203,8 @@ impl State {
         self.partition_mut(append.partition).producers.stored(producer, kept, log_time);
     }
 
-    /// Gives a batch the next offsets of a partition. `None` if that is not here, or has none left.
+    /// Assigns a batch the next offsets of a partition. Returns `None` if the partition is unknown or has no offsets
+    /// left.
     pub(super) fn store(&mut self, at: LogPosition, id: PartitionId, batch: &Batch) -> Option<Stored> {
         let log_time = self.log_time;
         let count = batch.count();
@@ -249,7 +249,7 @@ impl State {
         Ok(AppendResult::Delayed { partition: id, ticket, stored })
     }
 
-    /// The groups that are waited for: those that are named, or all that there are.
+    /// Returns the groups to wait for: those in `named`, or all groups if it is empty.
     fn awaited_groups(&self, id: PartitionId, named: &[GroupId]) -> Result<Vec<GroupId>, Refusal> {
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
         if let Some(gone) = named.iter().find(|group| partition.group(**group).is_none()) {

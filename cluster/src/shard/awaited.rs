@@ -1,4 +1,4 @@
-//! Events whose publishers wait until groups have handled them, and what the groups have come to.
+//! Events that were published with HANDLED, and the result of each group that their publishers wait for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,28 +9,30 @@ use weft_proto::v1::{ErrorCode, HandledAs};
 use super::Refusal;
 use crate::ids::{GroupId, Millis, Offset, PartitionId, TopicId};
 
-/// What a shard notes of such events, each counted once for every group that is waited for. Above it such publishes are
-/// refused.
+/// Maximum number of awaited events per shard, each counted once per awaited group. Further HANDLED publishes are
+/// rejected.
 pub const AWAITED_MAX: usize = 10_000;
 
-/// The longest result of an ack.
+/// Maximum size of an ack's result, in bytes.
 pub const RESULT_BYTES_MAX: usize = 4 << 10;
 
-/// Bytes of results and reasons that a shard keeps for publishers. What has no room is left out.
+/// Maximum total size of the results and reasons that a shard keeps for publishers. Beyond it, a result is replaced by
+/// a short notice.
 pub const RESULTS_BYTES_MAX: usize = 2 << 20;
 
-/// How long an outcome is kept for a publisher that does not ask, by log time.
+/// How long an outcome that its publisher has not fetched is protected from eviction, in log time.
 pub const OUTCOME_KEPT_MS: i64 = 5 * 60_000;
 
-/// How long an event is waited for. Who publishes with HANDLED waits no longer.
+/// How long an unfinished event is protected from eviction. A publish with HANDLED waits no longer than this.
 pub const AWAITED_MS_MAX: i64 = 3_600_000;
 
-/// The events of a shard that are waited for.
+/// The awaited events of a shard.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Awaited {
+pub struct Awaited/*=>AwaitedEvents*/ {
     events: BTreeMap<(PartitionId, u64), Event>,
-    // Derived from the events.
-    told: BTreeSet<(PartitionId, u64)>,
+    // `reported` lists the finished events whose publishers have received the outcome. `groups` and `bytes` are totals
+    // over `events`.
+    told/*=>reported*/: BTreeSet<(PartitionId, u64)>,
     groups: usize,
     bytes: usize,
 }
@@ -38,29 +40,29 @@ pub struct Awaited {
 #[derive(Clone, Debug, PartialEq)]
 struct Event {
     groups: BTreeMap<GroupId, Outcome>,
-    /// Of its append; once all groups are through, of the last.
+    /// The log time of the append, or of the latest group's outcome.
     since: Millis,
 }
 
-/// What a group has come to with an event.
+/// One group's outcome for an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
-    /// `Unspecified` while it is under way.
+pub struct Outcome/*=>GroupOutcome*/ {
+    /// `Unspecified` until the group has finished.
     pub how: HandledAs,
-    /// What was said with the ack.
+    /// The result that came with the ack.
     pub result: Bytes,
-    /// Why, for a person.
+    /// A human-readable reason.
     pub reason: String,
 }
 
-/// What is known of an event that may be waited for.
+/// The status of an event that may be awaited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcomes<'a> {
-    /// It is not waited for, or no longer.
+    /// The event was never awaited, or has been evicted.
     Unknown,
-    /// Some group is not through with it.
+    /// At least one group has not finished.
     Pending,
-    /// All groups are through.
+    /// All groups have finished.
     Done(&'a BTreeMap<GroupId, Outcome>),
 }
 
@@ -69,7 +71,7 @@ impl Event {
         self.groups.values().all(|outcome| outcome.how != HandledAs::Unspecified)
     }
 
-    /// What it counts: one that waits for no group takes room, too.
+    /// Returns the event's weight towards `AWAITED_MAX`. An event that waits for no group still counts as one.
     fn count(&self) -> usize {
         self.groups.len().max(1)
     }
@@ -80,9 +82,9 @@ impl Event {
 }
 
 impl Outcome {
-    /// An ack, with what was said, or why that is missing.
-    pub fn acked(said: Option<&WorkResult>) -> Outcome {
-        let WorkResult { result, left_out_bytes, .. } = said.cloned().unwrap_or_default();
+    /// The outcome of an ack, with its result or the reason why the result was omitted.
+    pub fn acked(work: Option<&WorkResult>) -> Outcome {
+        let WorkResult { result, left_out_bytes, .. } = work.cloned().unwrap_or_default();
         let reason = match left_out_bytes {
             0 => String::new(),
             bytes => format!("its result of {bytes} bytes is left out: result_bytes_max is {RESULT_BYTES_MAX}"),
@@ -90,12 +92,11 @@ impl Outcome {
         Outcome { how: HandledAs::Acked, result, reason }
     }
 
-    /// It is parked.
     pub fn parked(reason: String) -> Outcome {
         Outcome { how: HandledAs::Parked, result: Bytes::new(), reason }
     }
 
-    /// Its time to live was over.
+    /// The outcome of an event that expired, or that retention deleted.
     pub fn expired() -> Outcome {
         Outcome { how: HandledAs::Expired, ..Outcome::default() }
     }
@@ -106,7 +107,7 @@ impl Outcome {
 }
 
 impl Awaited {
-    /// What groups have come to with an event.
+    /// Returns the groups' outcomes for an event.
     pub fn outcomes(&self, id: PartitionId, offset: u64) -> Outcomes<'_> {
         match self.events.get(&(id, offset)) {
             None => Outcomes::Unknown,
@@ -115,29 +116,30 @@ impl Awaited {
         }
     }
 
-    /// Which of first..=last are waited for.
+    /// Returns the awaited offsets within first..=last.
     pub fn within(&self, id: PartitionId, first: u64, last: u64) -> impl Iterator<Item = u64> {
-        // A range that ends before it begins has none.
+        // `BTreeMap::range` panics if the range ends before it begins.
         self.events.range((id, first)..=(id, last.max(first))).map(|((_, offset), _)| *offset)
     }
 
-    /// The first event of a partition that somebody still waits for.
+    /// Returns the first event of a partition that a publisher may still be waiting for.
     pub(super) fn first_of(&self, id: PartitionId, now: Millis) -> Option<Offset> {
         let waits = |event: &Event| !event.is_done() && event.since.0.saturating_add(AWAITED_MS_MAX) >= now.0;
         let mut of_partition = self.events.range((id, 0)..=(id, u64::MAX));
         of_partition.find(|(_, event)| waits(event)).map(|((_, offset), _)| Offset(*offset))
     }
 
-    /// How much is noted, as `AWAITED_MAX` counts.
+    /// Returns the usage that `AWAITED_MAX` limits.
     pub fn count(&self) -> usize {
         self.groups
     }
 
-    /// Makes room for `events` more that are waited for by as many groups each.
+    /// Ensures capacity for `events` more events that each wait for `groups` groups. Evicts reported outcomes first,
+    /// then overdue events.
     ///
     /// # Errors
     /// `OVERLOADED`.
-    pub(super) fn make_room(&mut self, now: Millis, events: u32, groups: usize) -> Result<(), Refusal> {
+    pub(super) fn make_room/*=>ensure_capacity*/(&mut self, now: Millis, events: u32, groups: usize) -> Result<(), Refusal> {
         let more = (events as usize).saturating_mul(groups.max(1));
         while self.groups.saturating_add(more) > AWAITED_MAX && self.forget_told() {}
         if self.groups.saturating_add(more) > AWAITED_MAX {
@@ -150,7 +152,7 @@ impl Awaited {
         Err(Refusal::over(ErrorCode::Overloaded, "awaited_max", AWAITED_MAX as u64, message))
     }
 
-    /// Notes events that are waited for, from `first` on.
+    /// Records `events` awaited events, starting at offset `first`.
     pub(super) fn add(&mut self, id: PartitionId, first: u64, events: u32, groups: &[GroupId], now: Millis) {
         for offset in first..first + u64::from(events) {
             let groups = groups.iter().map(|group| (*group, Outcome::default())).collect();
@@ -158,7 +160,7 @@ impl Awaited {
         }
     }
 
-    /// A group is through with first..=last; the first outcome counts.
+    /// Records a group's outcomes for first..=last. An outcome is never overwritten.
     pub(super) fn settle(
         &mut self,
         id: PartitionId,
@@ -173,6 +175,8 @@ impl Awaited {
             };
             let mut outcome = outcome(*offset);
             if self.bytes + outcome.bytes() > RESULTS_BYTES_MAX {
+                // This text is replicated state, and its length counts towards the limit, so all versions must agree on
+                // it.
                 let reason = "what was said has no room: results_bytes_max is reached".to_owned();
                 outcome = Outcome { result: Bytes::new(), reason, ..outcome };
             }
@@ -182,7 +186,7 @@ impl Awaited {
         }
     }
 
-    /// Nobody waits for a group that is gone.
+    /// Ends every wait for a deleted group.
     pub(super) fn drop_group(&mut self, topic: TopicId, group: GroupId, now: Millis) {
         let deleted = |_| Outcome { how: HandledAs::Deleted, ..Outcome::default() };
         let partitions: BTreeSet<PartitionId> = self.events.keys().map(|(id, _)| *id).collect();
@@ -193,20 +197,20 @@ impl Awaited {
 
     pub(super) fn drop_topic(&mut self, topic: TopicId) {
         let gone: Vec<_> = self.events.keys().filter(|(id, _)| id.topic == topic).copied().collect();
-        gone.into_iter().for_each(|place| self.forget(place));
+        gone.into_iter().for_each(|key| self.forget(key));
     }
 
-    /// A publisher has been told of these: they stay as long as nobody needs their room.
-    pub(super) fn told(&mut self, id: PartitionId, offsets: Range) {
+    /// Marks finished events as reported to their publisher. They are kept until their capacity is needed.
+    pub(super) fn told/*=>mark_reported*/(&mut self, id: PartitionId, offsets: Range) {
         let range = (id, offsets.first)..=(id, offsets.last.max(offsets.first));
         let done = self.events.range(range).filter(|(_, event)| event.is_done());
-        self.told.extend(done.map(|(place, _)| *place));
+        self.told.extend(done.map(|(key, _)| *key));
     }
 
-    /// Forgets the first that a publisher has been told of. False if there is none.
-    fn forget_told(&mut self) -> bool {
+    /// Evicts the first reported event. Returns false if there is none.
+    fn forget_told/*=>evict_reported*/(&mut self) -> bool {
         let first = self.told.first().copied();
-        first.map(|place| self.forget(place)).is_some()
+        first.map(|key| self.forget(key)).is_some()
     }
 
     fn forget_overdue(&mut self, now: Millis) {
@@ -214,23 +218,23 @@ impl Awaited {
             let kept = if event.is_done() { OUTCOME_KEPT_MS } else { AWAITED_MS_MAX };
             event.since.0.saturating_add(kept) < now.0
         };
-        let gone: Vec<_> = self.events.iter().filter(|(_, event)| overdue(event)).map(|(place, _)| *place).collect();
-        gone.into_iter().for_each(|place| self.forget(place));
+        let gone: Vec<_> = self.events.iter().filter(|(_, event)| overdue(event)).map(|(key, _)| *key).collect();
+        gone.into_iter().for_each(|key| self.forget(key));
     }
 
-    fn insert(&mut self, place: (PartitionId, u64), event: Event, told: bool) {
-        self.forget(place);
+    fn insert(&mut self, key: (PartitionId, u64), event: Event, is_reported: bool) {
+        self.forget(key);
         self.groups += event.count();
         self.bytes += event.bytes();
-        if told {
-            self.told.insert(place);
+        if is_reported {
+            self.told.insert(key);
         }
-        self.events.insert(place, event);
+        self.events.insert(key, event);
     }
 
-    fn forget(&mut self, place: (PartitionId, u64)) {
-        self.told.remove(&place);
-        if let Some(event) = self.events.remove(&place) {
+    fn forget(&mut self, key: (PartitionId, u64)) {
+        self.told.remove(&key);
+        if let Some(event) = self.events.remove(&key) {
             self.groups -= event.count();
             self.bytes -= event.bytes();
         }
@@ -243,13 +247,13 @@ impl Awaited {
             result: outcome.result.clone(),
             reason: outcome.reason.clone(),
         };
-        let event = |(place, event): (&(PartitionId, u64), &Event)| AwaitedEvent {
-            topic: place.0.topic.0,
-            partition: place.0.index,
-            offset: place.1,
+        let event = |(key, event): (&(PartitionId, u64), &Event)| AwaitedEvent {
+            topic: key.0.topic.0,
+            partition: key.0.index,
+            offset: key.1,
             groups: event.groups.iter().map(group).collect(),
             since_ms: event.since.0,
-            told: self.told.contains(place),
+            told: self.told.contains(key),
         };
         self.events.iter().map(event).collect()
     }

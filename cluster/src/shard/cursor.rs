@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-/// A group's acks are refused once its cursor holds so many ranges above `acked_below`. The look-ahead of delivery
-/// keeps far below it.
+/// Maximum number of ranges above `acked_below` in a cursor. Acks that could exceed it are rejected. The delivery
+/// window keeps a cursor well below it.
 pub const CURSOR_RANGES_MAX: usize = 100_000;
 
-/// Which offsets of a partition a group has handled: all below one, and disjoint ranges above it.
+/// The offsets of a partition that a group has acked: all below `acked_below`, and disjoint ranges above it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     acked_below: u64,
-    /// First to last, both acked. Disjoint, not adjacent, all above `acked_below`.
+    /// Inclusive ranges, as first to last offset. Disjoint, not adjacent, and all above `acked_below`.
     acked: BTreeMap<u64, u64>,
 }
 
@@ -20,7 +20,7 @@ impl Cursor {
         Cursor { acked_below: offset, acked: BTreeMap::new() }
     }
 
-    /// All below is acked; this offset is not.
+    /// Returns the lowest offset that is not acked.
     pub fn acked_below(&self) -> u64 {
         self.acked_below
     }
@@ -38,7 +38,7 @@ impl Cursor {
     /// How many of first..=last are acked.
     pub fn acked_within(&self, first: u64, last: u64) -> u64 {
         let below = self.acked_below.min(last + 1).saturating_sub(first);
-        // The one that begins before may reach into it.
+        // The range that starts before `first` may overlap.
         let before = self.acked.range(..first).next_back();
         let overlap = |(start, end): (&u64, &u64)| (last.min(*end) + 1).saturating_sub(first.max(*start));
         below + before.into_iter().chain(self.acked.range(first..=last)).map(overlap).sum::<u64>()
@@ -49,7 +49,7 @@ impl Cursor {
         offset < self.acked_below || self.acked.range(..=offset).next_back().is_some_and(|(_, last)| offset <= *last)
     }
 
-    /// Acks first..=last; what is acked already stays so. `last` is below `u64::MAX`.
+    /// Acks first..=last. Idempotent. `last` must be below `u64::MAX`.
     pub fn ack(&mut self, first: u64, last: u64) {
         assert!(first <= last && last < u64::MAX, "ranges are checked against the partition's end");
         if last < self.acked_below {
@@ -57,7 +57,7 @@ impl Cursor {
         }
         let mut first = first.max(self.acked_below);
         let mut last = last;
-        // Swallow the range before, if it touches, and all that begin within or right after.
+        // Merge the preceding range if it touches, and every range that starts within or directly after this one.
         let before = self.acked.range(..first).next_back().map(|(start, end)| (*start, *end));
         if let Some((start, end)) = before
             && end + 1 >= first
@@ -75,6 +75,6 @@ impl Cursor {
             self.acked.insert(first, last);
         }
         let lowest = self.acked.first_key_value();
-        assert!(lowest.is_none_or(|(first, _)| *first > self.acked_below), "what touches the cursor is part of it");
+        assert!(lowest.is_none_or(|(first, _)| *first > self.acked_below), "a range that touches `acked_below` is merged into it");
     }
 }

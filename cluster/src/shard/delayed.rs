@@ -1,8 +1,9 @@
-//! Events that wait for their time, and the tickets by which they are known.
+//! Delayed events and their tickets.
 //!
-//! Such an event is stored like any other, but in a bucket: a partition that nobody subscribes to, in the shard's own segments. Its
-//! offset there is its ticket. Here is only when it is due. When that time has come the owner reads it and commits it once more,
-//! to its own partition; the same entry ends the ticket. A bucket is dropped when nothing in it waits any more.
+//! A delayed event is first stored in a delay log (a bucket): a hidden partition in the shard's own segments. Its
+//! offset there is its ticket. This state records only its partition and due time. When it is due, the leader reads it
+//! and commits it again, to its real partition, and the same entry ends the ticket. A bucket is deleted once none of
+//! its events is waiting.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -14,26 +15,26 @@ use weft_proto::v1::ErrorCode;
 use super::Refusal;
 use crate::ids::{Millis, Offset, PartitionId, TopicId};
 
-/// Delayed events of a shard that may wait at a time.
+/// Maximum number of waiting delayed events per shard.
 pub const DELAYED_EVENTS_MAX: usize = 1_000_000;
-/// Tickets that are remembered once they have ended, the newest, per shard.
+/// The number of most recently ended tickets that a shard remembers.
 const TICKETS_ENDED_KEPT: usize = 10_000;
 /// How far ahead an event may be delayed: 400 days, in milliseconds.
 pub const DELAY_MS_MAX: i64 = 400 * 24 * 3_600_000;
 
-/// The topic of all buckets. The registry never gives this id out.
+/// The topic of all buckets. The registry never assigns this ID.
 const BUCKETS: TopicId = TopicId(u32::MAX);
-/// The next batch goes to a new bucket once one holds so many bytes: soon all of its events have been delivered.
+/// The size at which a new bucket is started. Buckets are small so that each can be deleted soon.
 const BUCKET_BYTES: u64 = 4 << 20;
 
 /// The delayed events of a shard.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Delayed {
+pub struct Delayed/*=>DelayedEvents*/ {
     next_ticket: u64,
     waiting: BTreeMap<u64, Waiting>,
-    /// The same, by their time.
+    /// The waiting tickets, ordered by due time.
     by_due: BTreeSet<(Millis, u64)>,
-    /// How many of each partition.
+    /// The number of waiting events of each partition.
     counts: BTreeMap<PartitionId, u64>,
     /// By their first ticket.
     buckets: BTreeMap<u64, Bucket>,
@@ -56,52 +57,51 @@ struct Bucket {
 
 /// How a ticket has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// The event has this offset.
+pub enum Ended/*=>TicketEnd*/ {
+    /// The event was appended at this offset.
     Delivered(Offset),
-    /// It never gets one.
+    /// The event will never be appended.
     Cancelled,
 }
 
-/// What is known of a ticket.
+/// The status of a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ticket {
-    /// The event waits until then.
+    /// The event is due at this time.
     Waiting(Millis),
-    /// It does not any more.
+    /// The event was delivered or cancelled.
     Ended(Ended),
 }
 
-/// An event that waits, and where it is stored.
+/// A waiting event and its location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Due {
+pub struct Due/*=>DueEvent*/ {
     /// When it is to be delivered.
     pub at: Millis,
     /// Its ticket, which is its offset in the bucket.
     pub ticket: u64,
-    /// Where it is to go.
+    /// Its destination.
     pub partition: PartitionId,
-    /// Where it is.
+    /// The bucket that stores it.
     pub bucket: PartitionId,
 }
 
-/// Whether a partition is a bucket: nobody publishes or subscribes to it.
+/// Whether a partition is a bucket. Clients cannot publish or subscribe to one.
 pub fn is_bucket(partition: PartitionId) -> bool {
     partition.topic == BUCKETS
 }
 
 impl Delayed {
-    /// Events that wait.
+    /// Returns the number of waiting events.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether none does.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Events that wait, those first that are due first. Two of one time are in the order in which they were published.
+    /// Returns the waiting events by due time. Ties are in the order of publishing.
     pub fn by_due(&self) -> impl Iterator<Item = Due> {
         self.by_due.iter().map(|&(at, ticket)| self.due(at, ticket))
     }
@@ -114,11 +114,11 @@ impl Delayed {
 
     fn due(&self, at: Millis, ticket: u64) -> Due {
         let partition = self.waiting[&ticket].partition;
-        let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("what waits is in a bucket");
+        let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("every waiting event is in a bucket");
         Due { at, ticket, partition, bucket: PartitionId { topic: BUCKETS, index: bucket.index } }
     }
 
-    /// What has become of a ticket of a partition; `None` if there was none, or it ended long ago.
+    /// Returns the status of a partition's ticket, or `None` if it never existed or ended long ago.
     pub fn ticket(&self, partition: PartitionId, ticket: u64) -> Option<Ticket> {
         if let Some(waiting) = self.waiting.get(&ticket).filter(|waiting| waiting.partition == partition) {
             return Some(Ticket::Waiting(waiting.due));
@@ -144,7 +144,7 @@ impl Delayed {
         Err(Refusal::over(ErrorCode::Overloaded, "delayed_events_max", DELAYED_EVENTS_MAX as u64, message))
     }
 
-    /// Lets a batch wait. Returns its first ticket, and the bucket that it is to be stored in, at that offset.
+    /// Adds a batch. Returns its first ticket, and the bucket in which it must be stored at that offset.
     pub(super) fn add(&mut self, partition: PartitionId, batch: &Batch, due: Millis) -> (u64, PartitionId) {
         let first = self.next_ticket;
         let count = u64::from(batch.count());
@@ -165,14 +165,14 @@ impl Delayed {
         (first, PartitionId { topic: BUCKETS, index: bucket.index })
     }
 
-    /// Whether all tickets of a command wait for its partition, each named once.
+    /// Whether the tickets of a command are distinct, and all wait for `partition`.
     pub(super) fn may_fire(&self, fire: &Fire, partition: PartitionId) -> bool {
         let waits = |ticket: &u64| self.waiting.get(ticket).is_some_and(|waiting| waiting.partition == partition);
         let once: BTreeSet<&u64> = fire.tickets.iter().collect();
         once.len() == fire.tickets.len() && fire.tickets.iter().all(waits)
     }
 
-    /// Ends a ticket; one that does not wait stays what it is.
+    /// Ends a ticket. Has no effect unless the ticket is waiting.
     pub(super) fn end(&mut self, ticket: u64, ended: Ended) {
         let Some(partition) = self.take(ticket) else { return };
         self.ended.push_back((ticket, partition, ended));
@@ -181,7 +181,7 @@ impl Delayed {
         }
     }
 
-    /// Forgets what waits for a topic that is gone.
+    /// Forgets the tickets of a deleted topic.
     pub(super) fn drop_topic(&mut self, topic: TopicId) {
         let gone = self.waiting.iter().filter(|(_, waiting)| waiting.partition.topic == topic);
         for ticket in gone.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
@@ -207,9 +207,9 @@ impl Delayed {
     fn take(&mut self, ticket: u64) -> Option<PartitionId> {
         let waiting = self.waiting.remove(&ticket)?;
         self.by_due.remove(&(waiting.due, ticket));
-        let (_, bucket) = self.buckets.range_mut(..=ticket).next_back().expect("what waits is in a bucket");
+        let (_, bucket) = self.buckets.range_mut(..=ticket).next_back().expect("every waiting event is in a bucket");
         bucket.waiting -= 1;
-        let count = self.counts.get_mut(&waiting.partition).expect("what waits is counted");
+        let count = self.counts.get_mut(&waiting.partition).expect("every waiting event is counted");
         *count -= 1;
         if *count == 0 {
             self.counts.remove(&waiting.partition);
@@ -249,7 +249,7 @@ impl Delayed {
             next_bucket: self.next_bucket,
             ended: self.ended.iter().map(ended).collect(),
         };
-        // One pass: the shard waits meanwhile.
+        // A single pass, because the shard is blocked meanwhile.
         for (ticket, waiting) in &self.waiting {
             state.tickets.push(*ticket);
             state.due_ms.push(waiting.due.0);
@@ -276,7 +276,7 @@ impl Delayed {
             let partition = PartitionId { topic: TopicId(topic), index };
             Waiting { partition, due: Millis(due) }
         });
-        // Maps that are made of a whole list at once cost a fraction of as many inserts.
+        // Building a map from a whole list is much cheaper than inserting each entry.
         let waiting: BTreeMap<u64, Waiting> = state.tickets.into_iter().zip(waiting).collect();
         let by_due = waiting.iter().map(|(ticket, waiting)| (waiting.due, *ticket)).collect();
         let mut new =
@@ -288,8 +288,8 @@ impl Delayed {
             return Err("an event without a bucket");
         }
         let firsts: Vec<u64> = new.buckets.keys().copied().collect();
-        for (place, first) in firsts.iter().enumerate() {
-            let next = firsts.get(place + 1).copied().unwrap_or(u64::MAX);
+        for (position, first) in firsts.iter().enumerate() {
+            let next = firsts.get(position + 1).copied().unwrap_or(u64::MAX);
             let held = waiting.range(*first..next).count() as u64;
             new.buckets.get_mut(first).expect("its key was just listed").waiting = held;
         }

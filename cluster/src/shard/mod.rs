@@ -1,7 +1,43 @@
-//! The state machine of a shard: partitions, producers' sequences and groups' cursors.
+//! The replicated state machine of a shard: partition offsets, producer sessions, group cursors and timers.
 //!
-//! `apply` sees only this state, the entry and its log time. What is in the events it does not know, but for the id of one
-//! whose topic wants that: it checks a batch's CRC and table, gives it offsets, and hands header and body on to the segments.
+//! The leader (the owner) collects commands into a [`ShardEntry`] and commits it through Raft. Every replica passes it
+//! to [`State::apply`], and writes the batches in the resulting [`Outcome`] to its segments. [`State`] holds metadata;
+//! the only events in it are [`Redrives`].
+//!
+//! # Protocol
+//!
+//! **Determinism.** `apply` sees only the state, the entry and its log position, never the registry or a clock. Log
+//! time comes from the entry and never decreases. Replicas of different versions must reach the same state, so every
+//! limit that `apply` enforces, and every text that it stores, is part of the replication protocol. New behaviour needs
+//! a new field, which leaders set only from a new feature level. Only [`Compaction::rewritten`] may differ between
+//! replicas.
+//!
+//! **Errors.** All batches of an entry are verified before anything changes. A corrupt one returns [`ApplyError`], and
+//! the replica must stop. An invalid command gets a [`Refusal`] or is ignored, identically on all replicas, and the
+//! rest of the entry applies.
+//!
+//! **Appends.** A batch gets the partition's next offsets and a new header. Its body is unchanged, and is decoded only
+//! to read the event ID on a deduplicating topic. The checks run in this order: producer sequence, event size, event
+//! ID, publish condition, delay. The sequence comes first so that a resend gets its original result, even if settings
+//! have changed. A session remembers its last [`PRODUCER_BATCHES_KEPT`] batches, and a higher producer epoch fences it.
+//!
+//! **Acks.** An ack command carries the epoch of its deliveries, and is rejected unless that equals the entry's term.
+//! It applies completely or not at all. It also carries failure counts, parked and expired events, redeliveries and
+//! seeks. See [`crate::delivery`] for the leader's side.
+//!
+//! **Dead letters.** One command acks a parked event and adds it to the [`Outbox`]. A later entry assigns the record a
+//! sequence number at its destination, and a third deletes it after the receipt. A new leader publishes under the same
+//! number, so the copy is stored once.
+//!
+//! **Timers.** The entry that appends a [`Delayed`] event to its partition also ends its ticket, and the entry that
+//! appends a schedule's event also advances its tick. A repeated or outdated command therefore has no effect.
+//!
+//! **Retention.** The leader proposes a new start offset. `apply` ignores it if the outbox still needs an earlier
+//! event, or if a seek or a settings change has invalidated it. Groups that are behind skip ahead, and count the events
+//! as missed.
+//!
+//! **Snapshots.** [`State::to_proto`] and [`State::from_proto`] must round-trip exactly, including eviction order, or a
+//! restored replica diverges.
 
 mod append;
 mod awaited;
@@ -52,7 +88,8 @@ use crate::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, TopicId};
 use crate::kafka_group::GroupStore;
 use seen::SeenIds;
 
-/// Topics remembered as dropped, so that a late `PutPartition` does not bring one back; the newest ids stay.
+/// Maximum number of remembered deleted topics, which a late `PutPartition` must not recreate. The lowest IDs are
+/// evicted first.
 pub const DROPPED_TOPICS_MAX: usize = 65_536;
 
 /// A shard's state without its events.
@@ -61,11 +98,11 @@ pub struct State {
     applied: Option<LogPosition>,
     membership: Option<StoredMembership>,
     log_time: Millis,
-    // Boxed: a map leaves nearly half of its places empty, and there may be hundreds of thousands of partitions.
+    // Boxed, because B-tree nodes are nearly half empty and there may be hundreds of thousands of partitions.
     partitions: BTreeMap<PartitionId, Box<Partition>>,
-    /// Those that are limited. It follows from the others, and saves a look through all of them.
-    limited: BTreeSet<PartitionId>,
-    /// What the restored partitions hold of their backups.
+    /// The non-empty partitions that have a retention policy. Derived from `partitions`, to avoid scanning them all.
+    limited/*=>with_retention*/: BTreeSet<PartitionId>,
+    /// The progress of each partition that was restored from a backup.
     restored: BTreeMap<PartitionId, RestoreState>,
     dropped_topics: BTreeSet<TopicId>,
     outbox: Outbox,
@@ -78,14 +115,15 @@ pub struct State {
 }
 
 impl State {
-    /// Applies an entry: settings first, then appends, acks and drops, each in the entry's order, so that a
-    /// partition and its first events may share an entry. `out` is filled, index by index, for `appends` and `acks`.
+    /// Applies an entry: settings first, then restores, appends, timers, acks, trims, outbox updates and deletions, so
+    /// that a partition and its first events may share an entry. `out` gets one result for each append, ack, restore
+    /// and Kafka group command, in the entry's order.
     ///
-    /// `at` is above all applied before.
+    /// `at` must follow every position applied before.
     ///
     /// # Errors
-    /// A batch fails its CRC or is no batch: the owner checked it before it proposed it, so these bytes are
-    /// damaged here. Nothing is changed; the replica must stop, for its log differs from the others'.
+    /// A batch is malformed or fails its CRC. The leader verified it before proposing it, so this replica's copy is
+    /// corrupt. The state is unchanged, and the replica must stop because its log differs from the others'.
     pub fn apply(&mut self, at: LogPosition, entry: ShardEntry, out: &mut Outcome) -> Result<(), ApplyError> {
         let batches = append::check_all(entry.appends)?;
         let restores = restore::check_all(entry.restores)?;
@@ -116,9 +154,9 @@ impl State {
         for trim in &entry.trims {
             self.trim(trim, out);
         }
-        for told in entry.handled_told {
-            let id = PartitionId { topic: TopicId(told.topic), index: told.partition };
-            self.awaited.told(id, told.offsets.unwrap_or_default());
+        for reported in entry.handled_told {
+            let id = PartitionId { topic: TopicId(reported.topic), index: reported.partition };
+            self.awaited.told(id, reported.offsets.unwrap_or_default());
         }
         for route in &entry.outbox_routes {
             self.outbox.route(route);
@@ -136,8 +174,8 @@ impl State {
         Ok(())
     }
 
-    /// A blank or membership entry took effect.
-    pub fn note(&mut self, at: LogPosition, membership: Option<StoredMembership>) {
+    /// Applies a blank or membership entry.
+    pub fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition, membership: Option<StoredMembership>) {
         self.advance(at);
         if membership.is_some() {
             self.membership = membership;
@@ -149,7 +187,7 @@ impl State {
         self.applied
     }
 
-    /// The group's membership as of `applied`.
+    /// The Raft group's membership as of `applied`.
     pub fn membership(&self) -> Option<&StoredMembership> {
         self.membership.as_ref()
     }
@@ -169,28 +207,28 @@ impl State {
         self.partitions.iter().map(|(id, partition)| (*id, &**partition))
     }
 
-    /// Those of one topic. Costs only what it returns.
+    /// Returns the partitions of one topic, without scanning the others.
     pub fn partitions_of(&self, topic: TopicId) -> impl Iterator<Item = (PartitionId, &Partition)> {
         let range = PartitionId { topic, index: 0 }..=PartitionId { topic, index: u32::MAX };
         self.partitions.range(range).map(|(id, partition)| (*id, &**partition))
     }
 
-    /// The partitions that hold events and whose topics let some go, by id. Costs only what it returns.
-    pub fn limited(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+    /// Returns the non-empty partitions that have a retention policy, by ID, without scanning the others.
+    pub fn limited/*=>partitions_with_retention*/(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
         self.limited.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
     }
 
-    /// What the shard has to publish elsewhere.
+    /// Returns the parked events that await publishing to their dead-letter topics.
     pub fn outbox(&self) -> &Outbox {
         &self.outbox
     }
 
-    /// The events that wait for their time.
+    /// Returns the delayed events.
     pub fn delayed(&self) -> &Delayed {
         &self.delayed
     }
 
-    /// The schedules whose partitions are here.
+    /// Returns the schedules that publish to this shard's partitions.
     pub fn schedules(&self) -> &Schedules {
         &self.schedules
     }
@@ -205,12 +243,12 @@ impl State {
         &self.kafka_groups
     }
 
-    /// How many ids of events it knows, of topics that have a window for them.
+    /// Returns the number of event IDs that are remembered for deduplication.
     pub fn known_ids(&self) -> usize {
         self.seen.len()
     }
 
-    /// True once a topic was dropped here: its partitions are not made again.
+    /// Whether a topic was deleted from this shard. Its partitions are then never recreated.
     pub fn dropped(&self, topic: TopicId) -> bool {
         self.dropped_topics.contains(&topic)
     }
@@ -235,8 +273,8 @@ impl State {
         self.note_limited(id);
     }
 
-    /// To be called after each change of what `Partition::is_limited` says.
-    fn note_limited(&mut self, id: PartitionId) {
+    /// Must be called whenever the result of `Partition::is_subject_to_retention` may have changed.
+    fn note_limited/*=>update_retention_index*/(&mut self, id: PartitionId) {
         match self.partition(id).is_some_and(Partition::is_limited) {
             true => self.limited.insert(id),
             false => self.limited.remove(&id),
@@ -279,7 +317,8 @@ impl State {
 
     fn ack(&mut self, at: LogPosition, mut ack: AckCommand) -> Result<(), Refusal> {
         let id = PartitionId { topic: TopicId(ack.topic), index: ack.partition };
-        // Followers refuse acks of epoch 7 in an entry of term 8: a stale owner's deliveries may be out again.
+        // Every replica rejects acks of epoch 7 in an entry of term 8, because the new leader may have redelivered
+        // their events.
         if ack.epoch != at.term {
             let given = Epoch(ack.epoch);
             let now = Epoch(at.term);
@@ -291,7 +330,7 @@ impl State {
         let start = partition.start().0;
         self.apply_redrives(id, redrives);
         self.settle_awaited(id, &ack);
-        // An event that is let go while a consumer has it cannot be published elsewhere.
+        // An event that retention deleted while it was in flight cannot be copied to the dead-letter topic.
         for parked in ack.parked.iter().filter(|parked| parked.offset >= start) {
             self.outbox.add(OutboxRecord {
                 topic: ack.topic,
@@ -307,7 +346,7 @@ impl State {
         Ok(())
     }
 
-    /// Notes for publishers what the group has come to.
+    /// Records the group's results for publishers that wait with HANDLED.
     fn settle_awaited(&mut self, id: PartitionId, ack: &AckCommand) {
         let group = GroupId(ack.group);
         let now = self.log_time;
@@ -318,7 +357,7 @@ impl State {
         for range in &ack.expired {
             self.awaited.settle(id, group, (range.first, range.last), now, |_| awaited::Outcome::expired());
         }
-        let results: BTreeMap<u64, _> = ack.results.iter().map(|said| (said.offset, said)).collect();
+        let results: BTreeMap<u64, _> = ack.results.iter().map(|result| (result.offset, result)).collect();
         for range in &ack.ranges {
             let outcome = |offset| awaited::Outcome::acked(results.get(&offset).copied());
             self.awaited.settle(id, group, (range.first, range.last), now, outcome);

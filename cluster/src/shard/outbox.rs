@@ -1,8 +1,8 @@
-//! What a shard has to publish elsewhere: the events that its groups have parked.
+//! The outbox: parked events that the shard must publish to dead-letter topics.
 //!
-//! A record is there from the entry that gives an event up until its receipt is known here. In between the owner names the
-//! partition that it goes to, and with that it has a sequence number there: whoever is the owner then publishes it under the
-//! same number, and the partition takes it once.
+//! A record exists from the entry that parks an event until the entry that reports its receipt. In between, the leader
+//! commits the destination partition, which assigns the record a sequence number there. Every later leader publishes it
+//! under the same number, so the destination stores it once.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,14 @@ use weft_proto::internal::v1::{OutboxPlace, OutboxRecord, OutboxRoute, OutboxSta
 
 use crate::ids::{GroupId, Offset, PartitionId, ShardId, TopicId};
 
-/// Records above which a shard's owner parks no more, and leaves events where they are until there is room.
+/// The number of records at which the leader stops parking. Events then stay in their partitions until the outbox has
+/// capacity.
 pub const OUTBOX_RECORDS_MAX: usize = 100_000;
 
 /// The records that each group may have in a full outbox.
 const GROUP_RESERVE: usize = 256;
 
-/// Producer ids from here on are the shards'. The registry gives out those below, from 1.
+/// The first producer ID that is reserved for shards. The registry assigns the lower ones, from 1.
 const SHARD_PRODUCERS: u64 = 1 << 63;
 
 /// The records of a shard, by id.
@@ -28,7 +29,7 @@ pub struct Outbox {
     targets: BTreeMap<PartitionId, Target>,
 }
 
-/// A partition that records went to.
+/// The shard's producer session at a destination partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Target {
     epoch: u32,
@@ -36,12 +37,12 @@ struct Target {
 }
 
 impl Outbox {
-    /// All that waits for its receipt, the oldest first.
+    /// Returns the records that await their receipt, oldest first.
     pub fn records(&self) -> impl ExactSizeIterator<Item = &OutboxRecord> {
         self.records.values()
     }
 
-    /// The first event of a partition that waits here: it has to stay there.
+    /// Returns the lowest offset of a partition that a record refers to. Retention and compaction must keep that event.
     pub fn first_of(&self, id: PartitionId) -> Option<Offset> {
         let of_partition = self.records().filter(|record| (record.topic, record.partition) == (id.topic.0, id.index));
         of_partition.filter(|record| record.event.is_none()).map(|record| Offset(record.offset)).min()
@@ -54,14 +55,15 @@ impl Outbox {
         self.records.len() < OUTBOX_RECORDS_MAX || (self.records.len() < 2 * OUTBOX_RECORDS_MAX && has_few())
     }
 
-    /// Adds a record; its id is given here.
+    /// Adds a record and assigns its ID.
     pub(super) fn add(&mut self, record: OutboxRecord) {
         let id = self.next_id;
         self.next_id += 1;
         self.records.insert(id, OutboxRecord { id, place: None, ..record });
     }
 
-    /// Gives records the next sequence numbers of a partition. What has been sent meanwhile is passed over.
+    /// Assigns records the next sequence numbers of a destination partition. Skips records that have been sent
+    /// meanwhile.
     pub(super) fn route(&mut self, route: &OutboxRoute) {
         let id = PartitionId { topic: TopicId(route.topic), index: route.partition };
         let target = self.targets.entry(id).or_default();
@@ -85,7 +87,7 @@ impl Outbox {
         }
     }
 
-    /// Forgets what waits of a topic that is gone.
+    /// Drops the records whose source topic was deleted.
     pub(super) fn drop_topic(&mut self, topic: TopicId) {
         self.records.retain(|_, record| record.topic != topic.0);
     }
@@ -117,12 +119,12 @@ impl Outbox {
     }
 }
 
-/// Whether a producer is a shard, with its parked events.
+/// Whether a producer is a shard that publishes its dead letters.
 pub fn is_shard(producer: Producer) -> bool {
     producer.id >= SHARD_PRODUCERS
 }
 
-/// By whom the record of a place is published.
+/// Returns the producer session and sequence number under which a routed record is published.
 pub fn producer(shard: ShardId, place: &OutboxPlace) -> Producer {
     Producer { id: SHARD_PRODUCERS | u64::from(shard.0), epoch: place.epoch, first_sequence: place.sequence }
 }

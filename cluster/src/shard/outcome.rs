@@ -1,4 +1,4 @@
-//! What an entry did, as its proposer and the segments are told.
+//! The results of applying an entry, for its proposer and for the segments.
 
 use bytes::Bytes;
 use weft_proto::internal::v1::{KafkaGroupError, Skipped};
@@ -7,7 +7,7 @@ use weft_proto::v1::ErrorCode;
 use super::RestoreOutcome;
 use crate::ids::{Epoch, Offset, PartitionId};
 
-/// What an entry did.
+/// The results of one entry.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// For each append of the entry, in its order.
@@ -18,37 +18,35 @@ pub struct Outcome {
     pub restores: Vec<Result<RestoreOutcome, Refusal>>,
     /// For each Kafka group command of the entry, in its order.
     pub kafka_groups: Vec<Result<KafkaGroupError, Refusal>>,
-    /// What was due: delayed events and ticks.
+    /// The batches of delayed events and schedule ticks that became due.
     pub timed: Vec<Stored>,
     /// Partitions that are new.
     pub created: Vec<PartitionId>,
     /// Partitions whose segments are to be dropped.
     pub dropped: Vec<PartitionId>,
-    /// Partitions that begin later now.
+    /// Partitions whose start offset advanced.
     pub trimmed: Vec<Trimmed>,
 }
 
-/// A partition that has let events go.
+/// A partition whose oldest events were deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trimmed {
-    /// Which.
+pub struct Trimmed/*=>TrimmedPartition*/ {
     pub partition: PartitionId,
-    /// The first offset held from now on.
+    /// The first retained offset.
     pub start: Offset,
-    /// So many events went.
+    /// The number of deleted offsets.
     pub events: u64,
-    /// So many of them groups had not handled, once for each group.
+    /// The number of deleted offsets that were not acked, summed over all groups.
     pub missed: u64,
 }
 
-/// What became of one append.
+/// The result of one append.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AppendResult {
-    /// It has offsets; header and body go to the segments, on every replica.
+    /// The batch got offsets. Every replica writes its header and body to the segments.
     Stored(Stored),
-    /// It was stored before: the receipt first given.
+    /// The batch was stored before. The fields are those of the original receipt.
     Duplicate {
-        /// Where.
         partition: PartitionId,
         /// Offset of its first event.
         base_offset: Offset,
@@ -56,7 +54,7 @@ pub enum AppendResult {
         count: u32,
         /// The epoch that stored it.
         epoch: Epoch,
-        /// It was delayed: the ticket of its first event.
+        /// The ticket of its first event, if it was delayed.
         ticket: Option<u64>,
         /// The events that it skipped.
         skipped: Option<Box<Skipped>>,
@@ -70,11 +68,11 @@ pub enum AppendResult {
         /// The events, and why they were skipped.
         skipped: Box<Skipped>,
     },
-    /// It waits for its time.
+    /// The batch waits until it is due.
     Delayed {
-        /// Where it goes then.
+        /// Its destination.
         partition: PartitionId,
-        /// The ticket of its first event; the others follow.
+        /// The ticket of its first event. The others have consecutive tickets.
         ticket: u64,
         /// The batch as it is stored meanwhile, in a bucket.
         stored: Stored,
@@ -85,16 +83,15 @@ pub enum AppendResult {
 
 /// A stored batch.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stored {
-    /// Where.
+pub struct Stored/*=>StoredBatch*/ {
     pub partition: PartitionId,
     /// Offset of its first event.
     pub base_offset: Offset,
-    /// Its events.
+    /// The number of events.
     pub count: u32,
     /// The epoch that stored it.
     pub epoch: Epoch,
-    /// Whether its partition begins a segment with it, however small the last one is.
+    /// Whether the batch starts a new segment, however small the current one is.
     pub begins_segment: bool,
     /// The stamped header: with `body`, the batch as segments hold it.
     pub header: Bytes,
@@ -108,7 +105,7 @@ pub struct Stored {
 pub struct Refusal {
     /// As in docs/reference/errors.md.
     pub code: ErrorCode,
-    /// One sentence for a person.
+    /// A human-readable sentence.
     pub message: String,
     /// With `TOO_LARGE` and `OVERLOADED`: the limit and its value.
     pub limit: Option<(&'static str, u64)>,

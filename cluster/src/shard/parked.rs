@@ -1,10 +1,10 @@
-//! What a parked event looks like in its dead-letter topic: as it was, with headers that say where it is from and why.
+//! The dead-letter copy of a parked event: the original, plus headers with its origin and the reason.
 
 pub use weft_batch::parked::{EPOCH, FAILURES, GROUP, OFFSET, PARKED_MS, PARTITION, REASON, TOPIC};
 use weft_proto::internal::v1::OutboxRecord;
 use weft_proto::v1::Event;
 
-/// The event of a record, as it is published.
+/// Builds the dead-letter copy for an outbox record.
 pub fn event(event: Event, record: &OutboxRecord, epoch: u64, topic: String, group: String) -> Event {
     let mut headers = event.headers;
     headers.extend([
@@ -17,6 +17,6 @@ pub fn event(event: Event, record: &OutboxRecord, epoch: u64, topic: String, gro
         (REASON.to_owned(), record.reason.clone()),
         (PARKED_MS.to_owned(), record.parked_ms.to_string()),
     ]);
-    // There it stays until somebody has dealt with it.
+    // The copy must not expire before it has been dealt with, and is not delayed again.
     Event { headers, ttl_s: 0, deliver_at_ms: 0, ..event }
 }

@@ -13,7 +13,7 @@ use crate::ids::{GroupId, Millis, Offset};
 use crate::registry::stored_group_settings;
 use crate::retention::Filling;
 
-/// The largest event of a topic that names no limit.
+/// The maximum event size of a topic that does not configure one, in bytes.
 pub const EVENT_BYTES_MAX_DEFAULT: u32 = 1 << 20;
 
 /// A partition of a shard: its offsets, the producers that write to it and its groups' cursors.
@@ -22,7 +22,7 @@ pub struct Partition {
     pub(super) start: Offset,
     pub(super) end: Offset,
     pub(super) event_bytes_max: u32,
-    /// How long ids of events are known; 0: they are not looked at.
+    /// How long event IDs are remembered. 0 disables deduplication.
     pub(super) dedup_window_ms: u32,
     /// See `boxed`.
     pub(super) retention: Option<Box<Retention>>,
@@ -32,59 +32,62 @@ pub struct Partition {
     pub(super) groups: BTreeMap<GroupId, Group>,
 }
 
-/// How far a partition is compacted.
+/// The progress of a partition's log compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compaction {
-    /// Of the events before this offset each key's newest stays.
+    /// Below this offset, only the newest event of each key is kept.
     pub below: Offset,
-    /// Of them, tombstones before this one go.
+    /// Tombstones below this offset are deleted too.
     pub tombstones_below: Offset,
-    /// Those before this one go next: what they take away has gone at `cleared_since`, in log time.
+    /// The next value of `tombstones_below`. The events that these tombstones supersede were released for deletion at
+    /// log time `cleared_since`.
     pub cleared_below: Offset,
     /// See `cleared_below`.
     pub cleared_since: Millis,
-    /// Up to here the segments that go with this state are rewritten so. The one thing here that replicas have each for itself.
+    /// The offset up to which this replica's segments have been rewritten. This is the only field that differs between
+    /// replicas.
     pub rewritten: Offset,
 }
 
-/// A group on a partition.
+/// A consumer group's state on one partition.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Group {
-    /// What it has handled.
     pub cursor: Cursor,
-    /// As the registry had them when the shard saw them last.
+    /// The settings that the shard last received from the registry.
     pub settings: GroupSettings,
-    /// Events that wait for another try, by offset. Those that are acked are given out once more.
+    /// The events that await a retry, by offset. An entry for an acked offset is a requested redelivery.
     pub failed: BTreeMap<u64, Failed>,
-    /// Events that were skipped because their time to live was over.
+    /// The number of events that were skipped because their time to live had ended.
     pub expired: u64,
-    /// Events that were let go before it had handled them.
+    /// The number of events that retention deleted before the group acked them.
     pub missed: u64,
 }
 
-/// Deliveries of an event that have failed.
+/// The retry state of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failed {
-    /// So many; 0: it is to be given out once more, and has not failed since.
+pub struct Failed/*=>PendingRetry*/ {
+    /// The number of failed deliveries. 0 for a requested redelivery that has not failed since.
     pub failures: u32,
-    /// Log time of the next try.
+    /// The log time of the next attempt.
     pub due: Millis,
 }
 
-/// Events of a group and partition that may wait for another try. A number of its own: replicas of two versions must agree on it,
-/// whatever their dispatchers look at.
+/// Maximum number of pending retries per group and partition. It is not derived from the dispatcher's limits, because
+/// replicas of different versions must agree on it.
 const FAILED_MAX: usize = 70_000;
-const _: () = assert!(FAILED_MAX >= LOOKAHEAD_EVENTS_MAX + ASIDE_EVENTS_MAX + REDELIVERED_MAX, "all of them have room");
+const _: () = assert!(FAILED_MAX >= LOOKAHEAD_EVENTS_MAX + ASIDE_EVENTS_MAX + REDELIVERED_MAX, "covers every tracked event");
 
-/// For so long after its try was due an event that has failed holds compaction up, in milliseconds: its group may have no consumers.
+/// How long after its retry was due a failed event still blocks compaction, in milliseconds. Limited because its group
+/// may have no consumers.
 const FAILING_MS_MAX: i64 = 3_600_000;
 
-/// A topic's retention as its partitions have it: most let nothing go, and for that it takes no room.
+/// Converts a retention policy to its stored form. Most topics keep everything, which is stored as `None` to save
+/// memory.
 pub(super) fn boxed(retention: Option<Retention>) -> Option<Box<Retention>> {
     retention.filter(|retention| *retention != ALL_STAY).map(Box::new)
 }
 
-static ALL_STAY: Retention = Retention {
+static ALL_STAY/*=>KEEP_ALL*/: Retention = Retention {
     age_ms: None,
     partition_bytes: None,
     acked: None,
@@ -110,12 +113,12 @@ impl Default for Partition {
 }
 
 impl Partition {
-    /// The first offset held.
+    /// The first retained offset.
     pub fn start(&self) -> Offset {
         self.start
     }
 
-    /// The next offset to be given.
+    /// The next offset to be assigned.
     pub fn end(&self) -> Offset {
         self.end
     }
@@ -125,37 +128,35 @@ impl Partition {
         self.event_bytes_max
     }
 
-    /// How long ids of events are known; 0: they are not looked at.
+    /// How long event IDs are remembered. 0 disables deduplication.
     pub fn dedup_window_ms(&self) -> u32 {
         self.dedup_window_ms
     }
 
-    /// When its events go.
     pub fn retention(&self) -> &Retention {
         self.retention.as_deref().unwrap_or(&ALL_STAY)
     }
 
-    /// Whether it holds events, and its topic lets some go.
-    pub(super) fn is_limited(&self) -> bool {
+    /// Whether the partition is non-empty and has a retention policy.
+    pub(super) fn is_limited/*=>is_subject_to_retention*/(&self) -> bool {
         self.start < self.end && self.retention.is_some()
     }
 
-    /// How far it is compacted.
     pub fn compaction(&self) -> &Compaction {
         &self.compaction
     }
 
-    /// No event is missing from this offset on.
-    pub fn whole_from(&self) -> Offset {
+    /// Returns the offset from which the log has no gaps.
+    pub fn whole_from/*=>contiguous_from*/(&self) -> Offset {
         self.start.max(self.compaction.below)
     }
 
-    /// All groups have handled what is before. `None`: there is no group.
+    /// Returns the offset below which all groups have finished, or `None` if there is no group.
     pub fn acked_below(&self) -> Option<Offset> {
         self.groups.values().map(|group| Offset(group.done_below())).min()
     }
 
-    /// The first event that a group is about to handle or to park: it has failed, and may not do so without end.
+    /// Returns the first event that may soon be parked: it failed recently, in a group with `max_deliveries`.
     pub(super) fn first_failing(&self, now: Millis) -> Option<Offset> {
         let parking = self.groups.values().filter(|group| group.settings.max_deliveries() > 0);
         let failing = parking.filter_map(|group| {
@@ -165,9 +166,9 @@ impl Partition {
         failing.min().map(Offset)
     }
 
-    /// Whether its topic lets go what is before `start`, as far as that may have changed since it was decided: all events may stay by
-    /// now, and a group may have gone back to some that all had handled.
-    pub(super) fn lets_go(&self, start: Offset) -> bool {
+    /// Whether the retention policy still allows deleting the events before `start`. Since the leader proposed it, the
+    /// policy may have been removed, or a group may have sought back to acked events.
+    pub(super) fn lets_go/*=>allows_trim*/(&self, start: Offset) -> bool {
         let retention = self.retention();
         let has_limit = retention.age_ms() > 0 || retention.partition_bytes() > 0;
         has_limit || (retention.acked() && self.acked_below().is_some_and(|below| start <= below))
@@ -191,7 +192,7 @@ impl Partition {
         self.end = Offset(self.end.0 + u64::from(count));
     }
 
-    /// Starts a cursor for a group that is new here; one that is known keeps its own, and takes over the settings.
+    /// Creates a cursor for a new group. An existing group keeps its cursor and gets the new settings.
     pub(super) fn put_group(&mut self, put: &PutGroup) {
         let now = put.start == StartAt::Now as u32;
         let start = if now { self.end } else { self.start };
@@ -204,9 +205,10 @@ impl Partition {
         self.groups.remove(&group);
     }
 
-    /// Begins at a later offset, and its groups with it. Returns how many events they have missed.
+    /// Advances the start offset, and any cursor that is behind it. Returns the number of events that the groups
+    /// missed.
     pub(super) fn trim(&mut self, start: Offset) -> u64 {
-        assert!(self.start < start && start <= self.end, "it begins later, within what it has had");
+        assert!(self.start < start && start <= self.end, "the start advances, at most to the end");
         let before = self.groups.values().map(|group| group.missed).sum::<u64>();
         self.groups.values_mut().for_each(|group| group.trim(start));
         self.start = start;
@@ -216,7 +218,7 @@ impl Partition {
         self.groups.values().map(|group| group.missed).sum::<u64>() - before
     }
 
-    /// All of the command, or nothing.
+    /// Applies the whole command, or nothing.
     pub(super) fn ack(&mut self, now: Millis, command: &AckCommand) -> Result<(), Refusal> {
         let group = GroupId(command.group);
         let state = self.groups.get_mut(&group).ok_or_else(|| {
@@ -234,7 +236,7 @@ impl Partition {
         let again = command.redeliver.iter().fold(0u64, |sum, range| sum.saturating_add(range.last - range.first + 1));
         if again > REDELIVERED_MAX as u64 {
             let message =
-                format!("{again} events are to be given out once more; at most {REDELIVERED_MAX} may wait for it");
+                format!("{again} events are to be redelivered; at most {REDELIVERED_MAX} may await redelivery");
             return Err(Refusal::over(ErrorCode::Overloaded, "redelivered_max", REDELIVERED_MAX as u64, message));
         }
         if state.cursor.ranges().len() + acked.len() > CURSOR_RANGES_MAX {
@@ -243,7 +245,7 @@ impl Partition {
             return Err(Refusal::over(ErrorCode::Overloaded, "cursor_ranges_max", max, message));
         }
         for range in &command.expired {
-            // The command may come again.
+            // Offsets that are already acked do not count, because the command may be repeated.
             state.expired += range.last - range.first + 1 - state.cursor.acked_within(range.first, range.last);
         }
         for range in acked {
@@ -253,7 +255,7 @@ impl Partition {
             }
         }
         for failed in &command.failed {
-            // It may have been handled since, and by the same command.
+            // The event may have been acked since it failed, even by this command.
             if !state.is_done(failed.offset) {
                 state.fail(
                     failed.offset,
@@ -275,14 +277,15 @@ impl Partition {
 }
 
 impl Group {
-    /// What does not fit is tried again as if it had not failed.
+    /// Records a pending retry. Beyond `FAILED_MAX` it is dropped, and the next leader treats the event as if it had
+    /// not failed.
     fn fail(&mut self, offset: u64, failed: Failed) {
         if self.failed.len() < FAILED_MAX || self.failed.contains_key(&offset) {
             self.failed.insert(offset, failed);
         }
     }
 
-    /// Goes on at `start`, if it is not there yet.
+    /// Advances the cursor to `start`, if it is behind.
     fn trim(&mut self, start: Offset) {
         let last = start.0 - 1;
         self.missed += start.0 - self.cursor.acked_within(0, last);
@@ -290,23 +293,23 @@ impl Group {
         self.failed = self.failed.split_off(&start.0);
     }
 
-    /// It needs nothing of what is before: that is handled, and not to be given out once more.
+    /// Returns the offset below which every event is acked and none awaits redelivery.
     fn done_below(&self) -> u64 {
         let again = self.failed.first_key_value().map_or(u64::MAX, |(offset, _)| *offset);
         self.cursor.acked_below().min(again)
     }
 
-    /// How many of first..=last the group has not handled.
+    /// Returns the number of offsets in first..=last that are unacked or await redelivery.
     pub fn open_within(&self, first: u64, last: u64) -> u64 {
         last - first + 1 - self.cursor.acked_within(first, last) + self.again_within(first, last)
     }
 
-    /// How many of first..=last are handled, and wait to be given out once more.
-    pub fn again_within(&self, first: u64, last: u64) -> u64 {
+    /// Returns the number of offsets in first..=last that are acked and await redelivery.
+    pub fn again_within/*=>redeliveries_within*/(&self, first: u64, last: u64) -> u64 {
         self.failed.range(first..=last).filter(|(offset, _)| self.cursor.contains(**offset)).count() as u64
     }
 
-    /// Whether the group has handled an event, and is not to be given it once more.
+    /// Whether an event is acked and does not await redelivery.
     pub fn is_done(&self, offset: u64) -> bool {
         self.cursor.contains(offset) && !self.failed.contains_key(&offset)
     }

@@ -10,14 +10,14 @@ use weft_proto::v1::ErrorCode;
 use super::Refusal;
 use crate::ids::{Epoch, Millis, Offset, ProducerId};
 
-/// Batches of a producer, per partition, that are answered with their first receipt when they come again. A client
-/// keeps at most as many unanswered.
+/// The number of recent batches per producer and partition for which a resend gets the original receipt. A client must
+/// not have more batches in flight.
 pub const PRODUCER_BATCHES_KEPT: usize = 16;
 
-/// Producers remembered per partition; the one whose newest batch is the oldest goes first.
+/// Maximum number of producer sessions per partition. The least recently written one is evicted first.
 ///
-/// Nothing is forgotten by time: a clock that jumps would take the sessions of producers that are just sending
-/// again, and their batches would be stored twice.
+/// Sessions never expire by time: a clock jump would evict producers that are retrying, and their batches would be
+/// stored twice.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
 
 /// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the partition may have evicted the producer's session.
@@ -50,7 +50,7 @@ pub fn compare_wrapping_sequences(sequence: u64, other: u64) -> Ordering {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Producers {
     sessions: BTreeMap<ProducerId, Session>,
-    /// The same, by the offset of the newest batch.
+    /// The sessions, ordered by the offset of their newest batch.
     by_age: BTreeSet<(Offset, ProducerId)>,
 }
 
@@ -68,10 +68,10 @@ pub(super) struct KeptBatch {
     pub(super) first_sequence: u64,
     /// Number of sequence numbers that it used, including those of skipped events.
     pub(super) count: u32,
-    /// Of a delayed batch, the partition's end when it came.
+    /// For a delayed batch, the partition's end when it was published.
     pub(super) base_offset: Offset,
     pub(super) epoch: Epoch,
-    /// It was delayed: the ticket of its first event.
+    /// The ticket of its first event, if it was delayed.
     pub(super) ticket: Option<u64>,
     pub(super) skipped: Option<Box<Skipped>>,
 }
@@ -93,8 +93,9 @@ impl Producers {
     /// all its later batches would be lost too.
     ///
     /// # Errors
-    /// `PRODUCER_FENCED`; `SEQUENCE_GAP` if it is after the next; `FAILED_PRECONDITION` if its numbers are taken and
-    /// the receipt is forgotten or another batch's.
+    /// `PRODUCER_FENCED` if the producer has a newer epoch. `SEQUENCE_GAP` if the batch is beyond the next.
+    /// `FAILED_PRECONDITION` if its sequence numbers are used, and the receipt is forgotten or belongs to a different
+    /// batch.
     pub(super) fn find(
         &self,
         batch: Producer,
@@ -131,8 +132,8 @@ impl Producers {
             let message = format!("sequence of producer {id}: {first} is not the next, {next}");
             return Err(Refusal::new(ErrorCode::SequenceGap, message));
         }
-        // What is below the next was stored before, whether its receipt is known or not. It is never a gap: that
-        // would say that it is not stored.
+        // A sequence below the next counts as stored, even if its receipt is forgotten. It must not be reported as a
+        // gap, from which the client would conclude that it is not stored.
         let Some(kept) = kept else {
             let message = format!("sequence {first} of producer {id} was stored before; its receipt is forgotten");
             return Err(Refusal::new(ErrorCode::FailedPrecondition, message));
@@ -194,8 +195,8 @@ impl Producers {
         Some(session)
     }
 
-    /// For one more.
-    fn make_room(&mut self) {
+    /// Evicts sessions until one more fits.
+    fn make_room/*=>evict_oldest*/(&mut self) {
         while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
             && let Some((_, id)) = self.by_age.first().copied()
         {

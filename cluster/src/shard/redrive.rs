@@ -14,7 +14,7 @@ use crate::ids::{GroupId, Millis, PartitionId, TopicId};
 
 /// The size of a shard's redrives, in bytes. They are part of every snapshot.
 pub const REDRIVE_BYTES_MAX: usize = 3 << 20;
-/// What a redrive counts in addition to its event.
+/// The bytes that a redrive counts in addition to its event.
 const OVERHEAD_BYTES: usize = 128;
 
 /// A shard's pending redrives.
@@ -24,7 +24,7 @@ pub struct Redrives {
     pending: BTreeMap<(PartitionId, GroupId, u64), (WaitingEvent, Redrive)>,
 }
 
-/// Returns what a redrive counts towards [`REDRIVE_BYTES_MAX`].
+/// Returns the bytes that a redrive counts towards [`REDRIVE_BYTES_MAX`].
 pub fn redrive_bytes(redrive: &Redrive) -> usize {
     redrive.event.len() + OVERHEAD_BYTES
 }

@@ -166,7 +166,7 @@ impl State {
             partition.compaction.below = Offset(state.end_offset);
         }
         partition.end = Offset(state.end_offset);
-        // Compaction is left out: it would start a segment for each minute of the topic's history.
+        // Compaction is ignored here: it would start a segment for each minute of the topic's history.
         let limits = Retention { compacted: None, ..chunk.retention.unwrap_or_default() };
         let begins_segment = partition.filling.add(&limits, log_time, u64::from(original.len));
 

@@ -1,5 +1,7 @@
-//! How far the schedules are whose partitions this shard holds. When they fire is the owner's business: here a tick is taken if it
-//! is the next one, and its event gets its offset by the same entry.
+//! The progress of the schedules that publish to this shard's partitions.
+//!
+//! The leader decides when a schedule fires. The state accepts only the next tick, and appends its event in the same
+//! entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +9,8 @@ use weft_proto::internal::v1::{PutSchedule, ScheduleProgress, SchedulesState, Ti
 
 use crate::ids::{Millis, PartitionId, ScheduleId, TopicId};
 
-/// Schedules remembered as dropped, so that a late `PutSchedule` does not bring one back; the newest ids stay.
+/// Maximum number of remembered deleted schedules, which a late `PutSchedule` must not recreate. The lowest IDs are
+/// evicted first.
 const DROPPED_SCHEDULES_MAX: usize = 65_536;
 
 /// The schedules of a shard.
@@ -17,19 +20,19 @@ pub struct Schedules {
     dropped: BTreeSet<ScheduleId>,
 }
 
-/// How far a schedule is.
+/// The progress of one schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Where its events go.
+    /// The destination of its events.
     pub partition: PartitionId,
     /// Ticks published.
     pub ticks: u64,
-    /// The time of the last one; 0 if there was none.
+    /// The time of the last tick, or 0 if there was none.
     pub last: Millis,
 }
 
 impl Schedules {
-    /// All of them, by id.
+    /// Returns all schedules, by ID.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (ScheduleId, &Progress)> {
         self.all.iter().map(|(id, progress)| (*id, progress))
     }
@@ -58,14 +61,14 @@ impl Schedules {
         }
     }
 
-    /// Where a tick's event goes, if the tick is the next one.
+    /// Returns the destination of a tick's event, if the tick has the next number and a later time.
     pub(super) fn accepts(&self, tick: &Tick) -> Option<PartitionId> {
         let progress = self.all.get(&ScheduleId(tick.schedule))?;
         let next = tick.number == progress.ticks + 1 && tick.at_ms > progress.last.0;
         next.then_some(progress.partition)
     }
 
-    /// Goes on to a tick that was accepted.
+    /// Advances a schedule to a tick for which `accepts` returned a partition.
     pub(super) fn advance(&mut self, tick: &Tick) {
         let progress = self.all.get_mut(&ScheduleId(tick.schedule)).expect("it was accepted");
         (progress.ticks, progress.last) = (tick.number, Millis(tick.at_ms));
@@ -107,7 +110,6 @@ impl Schedules {
 }
 
 impl Progress {
-    /// As it is told to who asks.
     pub fn to_proto(&self, id: ScheduleId) -> ScheduleProgress {
         ScheduleProgress {
             schedule: id.0,

@@ -1,4 +1,4 @@
-//! Ids of events that topics with a window for them have stored: one that comes again is answered with its first receipt.
+//! Deduplication by event ID. An ID that is repeated within its topic's window gets the original receipt.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::ids::{Epoch, Millis, Offset, PartitionId, TopicId};
 
-/// Ids that a shard knows, over all its topics; the oldest are forgotten first.
+/// Maximum number of IDs that a shard remembers, over all topics. The oldest are evicted first.
 pub const SEEN_IDS_MAX: usize = 100_000;
 
-/// The ids of a shard.
+/// The event IDs that a shard remembers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct SeenIds {
-    /// By the hash of (source, id): what is kept does not depend on how long they are.
+    /// Keyed by the hash of (source, id), so that memory use does not depend on their length.
     first: BTreeMap<(PartitionId, u128), Seen>,
-    /// The same, by age.
+    /// The keys of `first`, ordered by age.
     by_age: BTreeMap<Age, u128>,
 }
 
@@ -25,7 +25,7 @@ type Age = (Millis, PartitionId, Offset, Option<u64>);
 
 /// Where an event was stored first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct Seen/*=>FirstAppend*/ {
     /// For a delayed event, the partition's end when it was published.
     pub(super) offset: Offset,
     pub(super) epoch: Epoch,
@@ -40,12 +40,12 @@ impl Seen {
     }
 }
 
-/// What a batch's id is known by: that of its only event, if it has one. Events with ids are packed one by one, and not compressed:
-/// no replica decompresses anything to apply it.
+/// Returns the deduplication key of a batch, if it is uncompressed and holds a single event with an ID. Events with IDs
+/// are packed that way so that no replica has to decompress a batch to apply it.
 pub(super) fn key_of(batch: &Batch) -> Option<u128> {
     let may_be_named = batch.count() == 1 && batch.header().compression == Compression::None;
     let event = may_be_named.then(|| batch.decode(0).ok()).flatten()?;
-    // The length tells ("a", "bc") from ("ab", "c").
+    // The length distinguishes ("a", "bc") from ("ab", "c").
     let named = [&(event.source.len() as u64).to_le_bytes(), event.source.as_bytes(), event.id.as_bytes()].concat();
     (!event.id.is_empty()).then(|| xxh3_128(&named))
 }
@@ -55,13 +55,13 @@ impl SeenIds {
         self.first.len()
     }
 
-    /// Where an event of this id was stored within the last `window_ms`.
+    /// Returns where an event with this key was stored, if that was within the last `window_ms`.
     pub(super) fn find(&self, id: PartitionId, key: u128, now: Millis, window_ms: u32) -> Option<Seen> {
         let seen = self.first.get(&(id, key)).copied();
         seen.filter(|seen| seen.at.0.saturating_add(i64::from(window_ms)) > now.0)
     }
 
-    pub(super) fn note(&mut self, id: PartitionId, key: u128, offset: Offset, epoch: Epoch, at: Millis) {
+    pub(super) fn note/*=>remember_stored*/(&mut self, id: PartitionId, key: u128, offset: Offset, epoch: Epoch, at: Millis) {
         self.remember(id, key, Seen { offset, epoch, ticket: None, at });
     }
 
@@ -81,7 +81,7 @@ impl SeenIds {
         self.by_age.retain(|(_, id, ..), _| id.topic != topic);
     }
 
-    /// An id that comes again after its window begins anew.
+    /// An ID that is repeated after its window starts a new window.
     fn put(&mut self, id: PartitionId, key: u128, seen: Seen) {
         if let Some(before) = self.first.insert((id, key), seen) {
             self.by_age.remove(&before.age(id));
@@ -89,7 +89,7 @@ impl SeenIds {
         self.by_age.insert(seen.age(id), key);
     }
 
-    /// The oldest first.
+    /// Returns the IDs, oldest first.
     pub(super) fn to_proto(&self) -> Vec<SeenId> {
         let known = |((at, id, offset, ticket), key): (&Age, &u128)| SeenId {
             topic: id.topic.0,

@@ -1,4 +1,4 @@
-//! The state as it is written and read back.
+//! Serialisation of the shard's state for checkpoints and snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use crate::kafka_group::GroupStore;
 use crate::registry::{effective_ack_deadline_ms, stored_group_settings};
 use crate::retention::Filling;
 
-/// A stored state breaks a rule that every written state keeps.
+/// A stored state violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("shard state is not valid: {0}")]
 pub struct StateError(String);
 
 impl State {
-    /// The whole state, for a checkpoint or snapshot. The same state gives the same message.
+    /// Serialises the whole state. Equal states produce equal messages.
     pub fn to_proto(&self) -> ShardState {
         let partitions = self.partitions.iter();
         let partitions = partitions.map(|(id, partition)| partition_to_proto(*id, partition, self.restored.get(id)));
@@ -42,10 +42,10 @@ impl State {
         }
     }
 
-    /// The state that `to_proto` wrote.
+    /// Restores a state that `to_proto` wrote.
     ///
     /// # Errors
-    /// A rule is broken; the message says which and where.
+    /// The state violates an invariant. The message names the invariant and the location.
     pub fn from_proto(state: ShardState) -> Result<State, StateError> {
         let mut partitions = BTreeMap::new();
         let mut limited = BTreeSet::new();
@@ -53,7 +53,7 @@ impl State {
         for partition in state.partitions {
             let id = PartitionId { topic: TopicId(partition.topic), index: partition.partition };
             restored.extend(partition.restore.map(|restore| (id, restore)));
-            let partition = partition_from_proto(partition).map_err(|what| StateError(format!("{what} of {id}")))?;
+            let partition = partition_from_proto(partition).map_err(|problem| StateError(format!("{problem} of {id}")))?;
             limited.extend(partition.is_limited().then_some(id));
             if partitions.insert(id, Box::new(partition)).is_some() {
                 return Err(StateError(format!("partition {id} is there twice")));
@@ -71,7 +71,7 @@ impl State {
             outbox: state.outbox.map(Outbox::from_proto).unwrap_or_default(),
             redrives: state.redrives.map(Redrives::from_proto).unwrap_or_default(),
             delayed: delayed
-                .map_err(|what| StateError(format!("{what} among the delayed events")))?
+                .map_err(|problem| StateError(format!("{problem} among the delayed events")))?
                 .unwrap_or_default(),
             schedules: state.schedules.map(Schedules::from_proto).unwrap_or_default(),
             awaited: Awaited::from_proto(state.awaited),

@@ -1,4 +1,4 @@
-//! Entries and what they do, alone and in random histories.
+//! Tests of applying entries, singly and in random histories.
 
 mod formats;
 
@@ -88,7 +88,7 @@ impl Bench {
         self.apply(ShardEntry { appends: vec![append(packed)], ..ShardEntry::default() }).appends.remove(0)
     }
 
-    /// Base offset and epoch if stored or a duplicate (then negative), or the refusal's code.
+    /// Appends a batch. Returns whether it is new, its base offset and its epoch, or the error code.
     fn short(&mut self, packed: Bytes) -> Result<(bool, u64, u64), ErrorCode> {
         match self.append(packed) {
             AppendResult::Stored(stored) => Ok((true, stored.base_offset.0, stored.epoch.0)),
@@ -166,7 +166,7 @@ fn a_pipelined_producer_may_share_an_entry() {
 }
 
 #[test]
-fn what_was_only_accepted_may_leave_numbers_out() {
+fn accepted_publishes_may_skip_sequence_numbers() {
     let mut bench = Bench::new();
     let mut store = |first, accepted| {
         let append = Append { accepted, ..append(from(9, 1, first, 2)) };
@@ -198,7 +198,7 @@ fn a_new_session_fences_the_old_one() {
     let mut bench = Bench::new();
     bench.short(from(9, 1, 0, 3)).unwrap();
     assert_eq!(bench.short(from(9, 2, 3, 1)), Err(ErrorCode::SequenceGap), "a session begins at 0");
-    assert_eq!(bench.short(from(9, 1, 3, 1)), Ok((true, 3, 1)), "what was refused fences nobody");
+    assert_eq!(bench.short(from(9, 1, 3, 1)), Ok((true, 3, 1)), "a rejected batch does not fence");
     assert_eq!(bench.short(from(9, 2, 0, 1)), Ok((true, 4, 1)));
     assert_eq!(bench.short(from(9, 1, 4, 1)), Err(ErrorCode::ProducerFenced));
     assert_eq!(bench.short(from(9, 1, 0, 3)), Err(ErrorCode::ProducerFenced));
@@ -215,7 +215,7 @@ fn a_clock_that_jumps_forgets_no_producer() {
 }
 
 #[test]
-fn the_oldest_producer_makes_room() {
+fn evicts_the_least_recent_producer() {
     let mut bench = Bench::new();
     let appends = (1..=PRODUCERS_PER_PARTITION_MAX as u64).map(|id| append(from(id, 0, 0, 1))).collect();
     bench.apply(ShardEntry { appends, ..ShardEntry::default() });
@@ -227,7 +227,7 @@ fn the_oldest_producer_makes_room() {
 }
 
 #[test]
-fn what_cannot_be_stored_is_refused() {
+fn rejects_oversized_events_and_unknown_partitions() {
     let mut bench = Bench::new();
     let put = PutPartition { event_bytes_max: 50, ..put_partition(1) };
     bench.apply(ShardEntry { put_partitions: vec![put], ..ShardEntry::default() });
@@ -254,13 +254,13 @@ fn damaged_bytes_stop_apply_before_anything_changes() {
 }
 
 #[test]
-fn groups_start_where_they_are_told_and_keep_their_place() {
+fn groups_start_at_the_requested_position_and_keep_their_cursor() {
     let mut bench = Bench::new();
     bench.short(packed(3, 1, None)).unwrap();
     bench.put_group(StartAt::Earliest as u32);
     assert_eq!(bench.cursor(), (0, vec![]));
     bench.put_group(StartAt::Now as u32);
-    assert_eq!(bench.cursor(), (0, vec![]), "a group that is known keeps its place");
+    assert_eq!(bench.cursor(), (0, vec![]), "a group that is known keeps its cursor");
     let now = PutGroup { group: 5, ..put_group(StartAt::Now as u32) };
     bench.apply(ShardEntry { put_groups: vec![now], ..ShardEntry::default() });
     assert_eq!(bench.home().group(GroupId(5)).unwrap().cursor.acked_below(), 3);
@@ -308,8 +308,8 @@ fn a_dropped_topic_does_not_come_back() {
 }
 
 #[test]
-fn a_partition_that_nobody_uses_takes_little_room() {
-    // With a million of them, each 100 bytes are 95 MiB on every node.
+fn an_unused_partition_takes_little_memory() {
+    // With a million partitions, every 100 bytes cost 95 MiB on each node.
     assert!(size_of::<Partition>() <= 160, "{}", size_of::<Partition>());
 }
 
@@ -338,7 +338,7 @@ fn a_broken_state_is_not_loaded() {
         State::from_proto(state).map_err(|error| error.to_string())
     };
     assert!(broken(&|_| ()).is_ok());
-    let is_err = |result: Result<State, String>, what: &str| assert!(result.unwrap_err().contains(what), "{what}");
+    let is_err = |result: Result<State, String>, text: &str| assert!(result.unwrap_err().contains(text), "{text}");
     is_err(broken(&|s| s.partitions[0].start_offset = 5), "offsets of t1/0");
     is_err(broken(&|s| s.partitions[0].cursors[0].acked_below = 5), "place of t1/0");
     is_err(broken(&|s| s.partitions[0].cursors[0].acked = vec![Range { first: 0, last: u64::MAX }]), "range");
@@ -449,10 +449,10 @@ fn failures_are_kept_until_the_event_is_handled() {
     let mut run =
         |command: AckCommand| bench.apply(ShardEntry { acks: vec![command], ..ShardEntry::default() }).acks.remove(0);
     assert_eq!(run(AckCommand { failed: vec![failed(1, 1), failed(2, 1)], ..ack(1, &[]) }), Ok(()));
-    // Handled by the same command, and handled before: neither waits for another try.
+    // An event that is acked by the same command, or was acked before, gets no pending retry.
     assert_eq!(run(AckCommand { failed: vec![failed(0, 1), failed(2, 2)], ..ack(1, &[(0, 1)]) }), Ok(()));
     assert_eq!(run(AckCommand { failed: vec![failed(1, 2)], ..ack(1, &[]) }), Ok(()));
-    // Once more: what is handled, and only that.
+    // A redelivery applies only to acked events.
     let again = vec![Range { first: 0, last: 3 }];
     assert_eq!(run(AckCommand { redeliver: again, ..ack(1, &[]) }), Ok(()));
     assert_eq!(run(AckCommand { failed: vec![failed(0, 1)], ..ack(1, &[(1, 1)]) }), Ok(()));
@@ -485,7 +485,8 @@ fn parked_events_wait_in_the_outbox_for_their_receipt() {
         bench.state.outbox().records().map(|record| (record.id, place(record))).collect::<Vec<_>>()
     };
     assert_eq!(route(&[0, 1], 9, false, &[]), [(0, Some((9, 0, 0))), (1, Some((9, 0, 1))), (2, None), (3, None)]);
-    // The numbers go on behind what was sent; to another topic, or to one that has forgotten them, they begin anew.
+    // Sequence numbers continue after sent records. They start at 0 for another topic, and after a restart of the
+    // session.
     assert_eq!(route(&[0, 2], 9, false, &[0]), [(1, Some((9, 0, 1))), (2, Some((9, 0, 3))), (3, None)]);
     assert_eq!(route(&[2], 8, false, &[]), [(1, Some((9, 0, 1))), (2, Some((8, 0, 0))), (3, None)]);
     assert_eq!(route(&[1, 3], 9, true, &[2]), [(1, Some((9, 1, 0))), (3, Some((9, 1, 1)))]);

@@ -1,4 +1,4 @@
-//! Runs what is due: delayed events and the ticks of schedules get their offsets.
+//! Timer commands: appends the delayed events and schedule ticks that are due.
 
 use bytes::Bytes;
 use weft_batch::Batch;
@@ -9,8 +9,8 @@ use super::delayed::Ended;
 use super::{ApplyError, Outcome, State};
 use crate::ids::{LogPosition, Offset, PartitionId, ScheduleId, TopicId};
 
-/// Commands whose batches are sound.
-pub(super) struct Checked {
+/// Timer commands whose batches have been verified.
+pub(super) struct Checked/*=>CheckedTimers*/ {
     commands: TimedCommands,
     fires: Vec<Batch>,
     ticks: Vec<Batch>,
@@ -50,7 +50,8 @@ impl State {
         }
     }
 
-    /// Another owner may have been quicker, or somebody has cancelled one: then nothing happens, and the owner looks again.
+    /// Appends due events and ends their tickets. Has no effect if any ticket was already fired or cancelled; the
+    /// leader then checks again.
     fn fire(&mut self, at: LogPosition, fire: &Fire, batch: &Batch, out: &mut Outcome) {
         let partition = PartitionId { topic: TopicId(fire.topic), index: fire.partition };
         if fire.tickets.len() != batch.count() as usize || !self.delayed.may_fire(fire, partition) {

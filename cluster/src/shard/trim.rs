@@ -1,4 +1,4 @@
-//! A partition lets its oldest events go: its owner has decided from where on it is held, and how far it is compacted.
+//! Retention: applies the start offset and the compaction boundary that the leader has proposed.
 
 use weft_proto::internal::v1::TrimPartition;
 
@@ -8,36 +8,37 @@ use crate::retention::compaction::tombstones_may_go;
 use crate::retention::{Held, Segment};
 
 impl State {
-    /// What is to be known of a partition to decide which of its segments go. `None`: it is not here.
-    pub fn held(&self, id: PartitionId, segments: Vec<Segment>) -> Option<Held> {
+    /// Returns the input for deciding which segments of a partition to delete, or `None` if the partition is unknown.
+    pub fn held/*=>retention_input*/(&self, id: PartitionId, segments: Vec<Segment>) -> Option<Held> {
         let partition = self.partition(id)?;
         let start = partition.start();
         let acked_below = partition.acked_below();
         Some(Held { start, segments, acked_below, needed: self.outbox().first_of(id) })
     }
 
-    /// What the segments that go with this state still have to be rewritten for: from `rewritten` on, up to `below`. `None`: nothing.
+    /// Returns the range that this replica must still compact, from `rewritten` to `below`, or `None` if it is empty.
     ///
-    /// What is parked and not published yet, may be parked soon, or is waited for, stays until then, and all after it.
+    /// The range ends at the first event that is in the outbox, may soon be parked, or is awaited.
     pub fn to_rewrite(&self, id: PartitionId) -> Option<Compaction> {
         let partition = self.partition(id).filter(|partition| partition.retention().compacted())?;
         let compaction = *partition.compaction();
         let now = self.log_time;
         let needed = [self.outbox.first_of(id), partition.first_failing(now), self.awaited.first_of(id, now)];
         let below = needed.into_iter().flatten().fold(compaction.below, Offset::min);
-        // What was trimmed needs no rewriting.
+        // Deleted events need no rewriting.
         let rewritten = compaction.rewritten.max(partition.start());
         (rewritten < below).then_some(Compaction { below, rewritten, ..compaction })
     }
 
-    /// The segments that go with this state are rewritten up to an offset. No command: each replica says it of its own.
+    /// Records that this replica's segments are compacted up to `below`. This is local state, not a replicated command.
     pub fn rewritten(&mut self, id: PartitionId, below: Offset) {
         if let Some(partition) = self.partitions.get_mut(&id) {
             partition.compaction.rewritten = partition.compaction.rewritten.max(below);
         }
     }
 
-    /// Without effect where the partition has changed since that was decided: the owner decides anew.
+    /// Applies a trim command. Ignores a start offset that has become invalid since it was proposed; the leader then
+    /// decides again.
     pub(super) fn trim(&mut self, trim: &TrimPartition, out: &mut Outcome) {
         let id = PartitionId { topic: TopicId(trim.topic), index: trim.partition };
         self.compact(id, Offset(trim.compacted_below));
@@ -51,7 +52,7 @@ impl State {
         let missed = partition.trim(start);
         let groups: Vec<GroupId> = partition.groups().map(|(group, _)| group).collect();
         for group in groups {
-            // Who waits for a group to handle one of them waits in vain.
+            // Publishers that wait for a deleted event would otherwise wait until their timeout.
             self.awaited.settle(id, group, (0, start.0 - 1), self.log_time, |_| awaited::Outcome::expired());
         }
         self.note_limited(id);
@@ -69,7 +70,8 @@ impl State {
             return;
         }
         known.below = below;
-        // Not with what they take away: who has read that before it went comes to them later.
+        // Tombstones are deleted later than the events they supersede, so that a reader who saw such an event still
+        // reaches its tombstone.
         if tombstones_may_go(&retention, now, known.cleared_since) {
             (known.tombstones_below, known.cleared_below, known.cleared_since) = (known.cleared_below, below, now);
         }

@@ -1,4 +1,4 @@
-//! What a registration and a service's settings may hold. The same rules at every door and in `apply`.
+//! Validates registrations and service settings. Frontends and `apply` use the same rules.
 
 mod http;
 mod thrift;
@@ -20,12 +20,12 @@ pub use http::HttpKey;
 pub(super) use http::{all_names, routes};
 pub(super) use thrift::oneway_methods;
 
-/// Checks a registration and fills in the defaults: the namespace, the gRPC service names (without any, the service's
-/// own name), the weight and the health check. The same at every door and in `apply`. Whether an HTTP service needs a route is known
-/// only there.
+/// Validates a registration and fills in the defaults: the namespace, the gRPC service names (the service's own name),
+/// the weight and the health check. Only `apply` adds the default HTTP route, because that depends on the service's
+/// existing routes.
 ///
 /// # Errors
-/// INVALID_ARGUMENT: one sentence that says what is wrong and what would be right.
+/// INVALID_ARGUMENT, with the problem and the remedy.
 pub fn check_put(mut put: PutInstance) -> Result<PutInstance, Error> {
     put.namespace = names::namespace_or_default(&put.namespace).to_owned();
     names::check("namespace", &put.namespace).map_err(invalid)?;
@@ -108,7 +108,7 @@ fn health_check(mut check: HealthCheck) -> Result<HealthCheck, Error> {
     }
 }
 
-/// Every entry names a gRPC service that the service has, and a method or *.
+/// Checks that every entry names one of the service's gRPC services, and a method or `*`.
 pub(super) fn methods(service: &ServiceRecord, methods: &[String]) -> Result<(), Error> {
     if methods.len() > IDEMPOTENT_METHODS_MAX {
         return Err(invalid(format!("idempotent_methods must have at most {IDEMPOTENT_METHODS_MAX} entries")));
@@ -128,7 +128,8 @@ pub(super) fn methods(service: &ServiceRecord, methods: &[String]) -> Result<(),
     Ok(())
 }
 
-/// Every entry names a method of this Thrift service, and fields; or this HTTP service, and a place in its requests.
+/// Checks that every entry names a method and field path of this Thrift service, or a part of this HTTP service's
+/// requests.
 pub(super) fn call_keys(service: &ServiceRecord, call_keys: &[String]) -> Result<(), Error> {
     if call_keys.len() > CALL_KEYS_MAX {
         return Err(invalid(format!("call_keys must have at most {CALL_KEYS_MAX} entries")));
@@ -150,13 +151,13 @@ pub(super) fn call_keys(service: &ServiceRecord, call_keys: &[String]) -> Result
     Ok(())
 }
 
-/// Ids of fields within each other: "2.1".
+/// Parses a path of nested Thrift field IDs, such as "2.1".
 pub(super) fn fields(text: &str) -> Option<Vec<i16>> {
     let ids: Option<Vec<i16>> = text.split('.').map(|id| id.parse().ok()).collect();
     ids.filter(|ids| ids.len() <= KEY_DEPTH_MAX)
 }
 
-/// A reason short enough for the registry.
+/// Truncates a reason to `REASON_BYTES_MAX`.
 pub(super) fn cut(reason: &str) -> String {
     reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned()
 }

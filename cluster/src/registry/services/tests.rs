@@ -1,4 +1,4 @@
-//! Services and instances: registered, changed, refused.
+//! Tests of registering, changing and rejecting services and instances.
 
 mod policies;
 
@@ -13,15 +13,15 @@ use super::*;
 use crate::ids::LogPosition;
 use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, WEIGHT_DEFAULT};
 
-/// A founded registry of two nodes, 1 and 2, with its log's end and the log time.
+/// A bootstrapped registry of nodes 1 and 2, with its last log index and the log time.
 struct Log(State, u64, i64);
 
 impl Log {
-    fn founded() -> Log {
+    fn founded/*=>bootstrapped*/() -> Log {
         Log::founded_at(1)
     }
 
-    fn founded_at(level: u32) -> Log {
+    fn founded_at/*=>bootstrapped_at*/(level: u32) -> Log {
         let node = |id: u64| NodeRecord {
             id,
             name: format!("n{id}"),
@@ -41,7 +41,7 @@ impl Log {
         let command = RegistryCommand { level: 1, command: Some(command), id: 0 };
         let entry = RegistryEntry { log_time_ms: self.2, command: Some(command) };
         let RegistryOutcome { outcome, .. } = self.0.apply(LogPosition { term: 1, index: self.1 }, &entry);
-        let state = State::from_proto(self.0.to_proto()).expect("what it writes can be read");
+        let state = State::from_proto(self.0.to_proto()).expect("a written state can be read");
         assert_eq!(state, self.0, "a snapshot holds all of it");
         outcome.expect("every command has an outcome")
     }
@@ -103,7 +103,7 @@ fn an_instance_is_found_by_every_name_of_its_service() {
         assert_eq!(service.record().name, "shop");
         assert_eq!(service.instances().map(|id| id.0).collect::<Vec<_>>(), [1, 2]);
     }
-    assert!(log.0.service_of_grpc("", "shop").is_none(), "an alias is no gRPC service");
+    assert!(log.0.service_of_grpc("", "shop").is_none(), "an alias is not a gRPC service");
     assert!(log.0.service_of_grpc("other", "shop.Cart").is_none());
     let instance = log.0.instance(InstanceId(1)).expect("registered");
     assert_eq!((instance.weight, instance.registered_ms), (WEIGHT_DEFAULT, 5_000));
@@ -122,13 +122,13 @@ fn the_same_address_again_is_the_same_instance_with_new_settings() {
 }
 
 #[test]
-fn a_service_goes_with_its_last_instance_unless_it_has_settings() {
+fn a_service_is_removed_with_its_last_instance_unless_it_has_settings() {
     let mut log = Log::founded();
     let id = log.put("shop", &["shop.Cart"], "h:1");
     log.refused(remove(id, 2), ErrorCode::NotFound, "home node or registration has changed");
     assert!(!log.0.instance_gone(InstanceId(id)), "it is there");
     log.ok(remove(id, 1));
-    assert!(log.0.instance_gone(InstanceId(id)) && !log.0.instance_gone(InstanceId(id + 1)), "one was, one may come");
+    assert!(log.0.instance_gone(InstanceId(id)) && !log.0.instance_gone(InstanceId(id + 1)), "only an assigned ID counts as deleted");
     assert!(log.0.service("", "shop").is_none() && log.0.service_of_grpc("", "shop.Cart").is_none());
     log.refused(remove(id, 0), ErrorCode::NotFound, "no instance i1");
 
@@ -178,7 +178,7 @@ fn a_grpc_name_belongs_to_one_service() {
 }
 
 #[test]
-fn only_its_home_flips_an_instance() {
+fn only_the_home_node_changes_an_instances_health() {
     let mut log = Log::founded();
     let id = log.put("a.B", &[], "h:1");
     let flip = |home, healthy| {
@@ -193,7 +193,7 @@ fn only_its_home_flips_an_instance() {
 }
 
 #[test]
-fn an_instance_knows_since_when_it_is_healthy_or_not() {
+fn an_instance_records_when_its_health_changed() {
     let since = |log: &Log| log.0.instance(InstanceId(1)).expect("there").health_since_ms;
     let flip = |healthy| {
         let flips = vec![InstanceFlip { id: 1, healthy, reason: "refused".into() }];
@@ -208,7 +208,7 @@ fn an_instance_knows_since_when_it_is_healthy_or_not() {
         assert_eq!(since(&log), wanted, "at {time}");
     }
     log.put("a.B", &[], "h:1");
-    assert_eq!(since(&log), 8_000, "registered anew, it is healthy again");
+    assert_eq!(since(&log), 8_000, "a new registration makes it healthy");
 
     let mut old = Log::founded();
     old.put("a.B", &[], "h:1");
@@ -217,7 +217,7 @@ fn an_instance_knows_since_when_it_is_healthy_or_not() {
 }
 
 #[test]
-fn instances_move_from_the_home_they_have_to_nodes_that_are_there() {
+fn rehoming_needs_the_current_home_and_a_registered_target() {
     let mut log = Log::founded();
     let ids = [log.put("a.B", &[], "h:1"), log.put("a.B", &[], "h:2")];
     let rehome = |from, to| {
@@ -372,7 +372,7 @@ fn a_timeout_stays_until_another_is_given() {
 }
 
 #[test]
-fn bad_registrations_are_refused_with_what_would_be_right() {
+fn rejects_invalid_registrations_with_a_remedy() {
     let mut log = Log::founded();
     for address in ["", "host", ":80", "host:0", "host:99999", "http://h:1", "a b:1"] {
         log.refused(put("a.B", &[], address), ErrorCode::InvalidArgument, "host:port");
@@ -510,7 +510,7 @@ fn the_routes_of_a_service_are_replaced_and_do_not_pile_up() {
     ] {
         log.refused(configure("http:shop", &[route]), code, part);
     }
-    assert!(log.0.service_of_grpc("", "http://*/cart").is_some(), "what is refused changes nothing");
+    assert!(log.0.service_of_grpc("", "http://*/cart").is_some(), "a rejected command changes nothing");
     log.ok(configure("http:shop", &[]));
     assert_eq!(routes(&log), ["http://*/shop"]);
     log.put("shop.Cart", &[], "h1:83");

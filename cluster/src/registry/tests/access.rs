@@ -70,7 +70,7 @@ fn names_with_spaces_and_non_ascii_letters_need_level_3() {
 }
 
 #[test]
-fn roles_are_granted_and_go_with_their_grants() {
+fn deleting_a_role_deletes_its_grants() {
     Log::founded().refused_with(grant(ADMIN, "a", false), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.refused_with(grant("writer", "alice", false), ErrorCode::NotFound, "no role \"writer\"");
@@ -133,7 +133,7 @@ fn the_last_administrator_cannot_be_locked_out() {
 }
 
 #[test]
-fn tokens_are_revoked_but_for_the_last_of_an_administrator() {
+fn tokens_can_be_revoked_except_the_last_admin_token() {
     let mut log = upgraded();
     log.ok(grant(ADMIN, "alice", false));
     log.refused_with(token("1", "anonymous", 1), ErrorCode::InvalidArgument, "is not allowed");
@@ -152,7 +152,7 @@ fn tokens_are_revoked_but_for_the_last_of_an_administrator() {
 }
 
 #[test]
-fn a_token_that_has_ended_is_nobodys() {
+fn an_expired_token_is_not_valid() {
     let mut log = upgraded();
     let until = |id: &str, expires_ms| {
         let Command::PutToken(PutToken { token: Some(token) }) = token(id, "alice", 1) else { panic!("a token") };
@@ -210,31 +210,31 @@ fn a_namespace_has_as_many_topics_as_its_quota_allows() {
 }
 
 #[test]
-fn what_a_namespace_stores_is_known_while_it_has_a_quota_for_it() {
+fn stored_bytes_are_tracked_only_with_a_storage_quota() {
     let mut log = upgraded();
     let set = |stored_bytes_max| {
         let quota = Quota { topics_max: 5, stored_bytes_max, ..Quota::default() };
         Command::SetQuota(SetQuota { quota: Some(quota) })
     };
     let stored = ["default", "shop"].map(|namespace| NamespaceBytes { namespace: namespace.into(), bytes: 300 });
-    let tell = Command::BytesStored(BytesStored { stored: stored.to_vec() });
-    let steps = [(set(0), 0), (tell.clone(), 0), (set(200), 0), (tell.clone(), 300), (set(400), 300), (set(0), 0)];
+    let report = Command::BytesStored(BytesStored { stored: stored.to_vec() });
+    let steps = [(set(0), 0), (report.clone(), 0), (set(200), 0), (report.clone(), 300), (set(400), 300), (set(0), 0)];
     for (command, known) in steps {
         log.ok(command);
         assert_eq!(log.state.quota("").map(|record| record.stored_bytes), Some(known));
     }
     assert!(log.state.quota("shop").is_none());
     log.ok(set(200));
-    log.ok(tell.clone());
+    log.ok(report.clone());
     assert_eq!(State::from_proto(log.state.to_proto()).unwrap(), log.state);
     let quota = Quota { stored_bytes_max: 200, ..Quota::default() };
     let record = QuotaRecord { quota: Some(quota), slot: 0, stored_bytes: 300 };
-    let command = super::super::command(tell);
+    let command = super::super::command(report);
     golden("registry-bytes-stored", &[command.encode_to_vec(), record.encode_to_vec()].concat());
 }
 
 #[test]
-fn what_nodes_must_not_lose_has_a_topic_beyond_the_quota() {
+fn internal_topics_may_exceed_the_quota() {
     let mut log = upgraded();
     log.ok(create("a", 1));
     log.ok(group(1, "g"));

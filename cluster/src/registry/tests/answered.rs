@@ -1,4 +1,4 @@
-//! Commands that are asked again, because nobody knows what became of the first try.
+//! Tests of commands that are retried because the outcome of the first attempt is unknown.
 
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{AnsweredRecord, Done, DrainNode, RegistryState};
@@ -8,7 +8,7 @@ use super::*;
 use crate::registry::limits::{ANSWERED_BYTES_MAX, ANSWERED_MS_MAX};
 
 /// Runs a command under an id.
-fn ask(log: &mut Log, id: u64, command: Command) -> RegistryOutcome {
+fn ask/*=>run_with_id*/(log: &mut Log, id: u64, command: Command) -> RegistryOutcome {
     log.index += 1;
     let entry = RegistryEntry {
         log_time_ms: log.time,
@@ -18,7 +18,7 @@ fn ask(log: &mut Log, id: u64, command: Command) -> RegistryOutcome {
 }
 
 #[test]
-fn a_command_runs_once_however_often_it_is_asked() {
+fn a_retried_command_runs_once() {
     let mut log = upgraded();
     let first = ask(&mut log, 7, create("a", 1));
     assert!(matches!(first.outcome, Some(Outcome::Topic(_))), "{first:?}");
@@ -26,7 +26,7 @@ fn a_command_runs_once_however_often_it_is_asked() {
     assert_eq!(ask(&mut log, 7, create("a", 1)), first, "also the index is that of the first");
     log.state.applied = before.applied;
     assert!(log.state == before);
-    log.state = State::from_proto(log.state.to_proto()).expect("what a registry wrote");
+    log.state = State::from_proto(log.state.to_proto()).expect("a valid snapshot");
     assert_eq!(ask(&mut log, 7, create("a", 1)), first, "a snapshot knows it, too");
     for id in [8, 0] {
         let refused = ask(&mut log, id, create("a", 1));
@@ -34,11 +34,11 @@ fn a_command_runs_once_however_often_it_is_asked() {
     }
     log.ok(delete("a"));
     let now = ask(&mut log, 8, create("a", 1));
-    assert!(matches!(now.outcome, Some(Outcome::Topic(_))), "what was refused has not run: {now:?}");
+    assert!(matches!(now.outcome, Some(Outcome::Topic(_))), "a rejected command runs when retried: {now:?}");
 }
 
 #[test]
-fn answers_are_forgotten_after_a_while() {
+fn outcomes_expire() {
     let mut log = upgraded();
     ask(&mut log, 7, create("a", 1));
     log.time += ANSWERED_MS_MAX;
@@ -50,7 +50,7 @@ fn answers_are_forgotten_after_a_while() {
 }
 
 #[test]
-fn the_oldest_answers_make_room() {
+fn the_oldest_outcomes_are_evicted_first() {
     let mut log = upgraded();
     let drain = |log: &mut Log, id| ask(log, id, Command::DrainNode(DrainNode { id: 1, ..DrainNode::default() }));
     drain(&mut log, 1);

@@ -1,4 +1,4 @@
-//! The registry's log and state, as they are on disks and links.
+//! Golden bytes and fuzz tests of the registry's log entries and state.
 
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{
@@ -12,7 +12,7 @@ use weft_proto::v1::{Cron, Event, HealthCheck, Schedule, ThriftInstance};
 
 use super::*;
 
-/// All that a group can be told.
+/// Returns group settings with many fields set.
 fn settings() -> GroupSettings {
     GroupSettings {
         ack_deadline_ms: Some(5_000),
@@ -128,7 +128,7 @@ fn commands() -> Vec<Command> {
     ]
 }
 
-/// Those of nodes that come and go.
+/// Returns the commands that change the set of nodes.
 fn of_growth() -> Vec<Command> {
     vec![
         Command::DrainNode(DrainNode { id: 9, undo: true, successor: "n10".into() }),
@@ -163,7 +163,7 @@ fn schedule() -> Schedule {
     }
 }
 
-/// What the registry keeps of schedules.
+/// Pins the stored format of schedules.
 #[test]
 fn schedules_do_not_change() {
     let record = ScheduleRecord { id: 3, topic: 1, schedule: Some(schedule()), since_ms: 8 };
@@ -177,7 +177,7 @@ fn entry(command: Command) -> Vec<u8> {
     RegistryEntry { log_time_ms: 5_000, command: Some(command) }.encode_to_vec()
 }
 
-/// A registry with something of everything.
+/// Returns a registry with records of many kinds.
 fn busy() -> Log {
     let mut log = Log::founded();
     log.ok(create("orders", 4));
@@ -209,7 +209,7 @@ fn thrift_instances_do_not_change() {
     golden("registry-thrift", &entry(Command::PutInstance(put)));
 }
 
-/// Whom edge nodes follow came after the formats above.
+/// Pins the fields of edge nodes, which the older golden files lack.
 #[test]
 fn edge_nodes_keep_their_bytes() {
     let record = NodeRecord { edge: true, follows: 8, ..NodeRecord::default() };
@@ -217,7 +217,7 @@ fn edge_nodes_keep_their_bytes() {
     golden("registry-edges", &[record.encode_to_vec(), entry(lost)].concat());
 }
 
-/// Since when an instance is healthy or not came after the formats above.
+/// Pins the time of the last health change, which the older golden files lack.
 #[test]
 fn times_of_health_keep_their_bytes() {
     golden("registry-health", &InstanceRecord { health_since_ms: 6, ..InstanceRecord::default() }.encode_to_vec());
@@ -232,7 +232,7 @@ fn oneway_methods_keep_their_bytes() {
     golden("registry-oneway", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
 }
 
-/// The keys of Thrift calls came after the formats above.
+/// Pins Thrift call keys, which the older golden files lack.
 #[test]
 fn keys_of_calls_keep_their_bytes() {
     let call_keys = vec!["thrift:Cart/get=2.1".to_owned()];
@@ -242,7 +242,6 @@ fn keys_of_calls_keep_their_bytes() {
     golden("registry-call-keys", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
 }
 
-/// Services could not be registered with descriptors before.
 #[test]
 fn descriptors_of_services_keep_their_bytes() {
     let descriptors = bytes::Bytes::from_static(b"set");
@@ -252,7 +251,6 @@ fn descriptors_of_services_keep_their_bytes() {
     golden("registry-descriptors", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
 }
 
-/// Services had no timeouts before.
 #[test]
 fn timeouts_of_services_keep_their_bytes() {
     let configure = ConfigureService { timeout_ms: Some(1_500), ..ConfigureService::default() };
@@ -260,7 +258,6 @@ fn timeouts_of_services_keep_their_bytes() {
     golden("registry-timeouts", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
 }
 
-/// Routes could not be replaced before.
 #[test]
 fn routes_keep_their_bytes() {
     let routes = vec!["http://shop.example".to_owned()];
@@ -340,7 +337,8 @@ fn states_do_not_change() {
     golden("registry-state", &state.encode_to_vec());
 }
 
-/// What the log holds is checked before it is proposed; a version with another idea of that must not end the others.
+/// Commands are validated before they are proposed, but a version with different rules must not be able to crash the
+/// others.
 #[test]
 fn fuzz_registry_commands() {
     let founded = busy();
@@ -352,7 +350,7 @@ fn fuzz_registry_commands() {
         index += 1;
         state.apply(LogPosition { term: 1, index }, &entry);
         if index.is_multiple_of(500) {
-            assert_eq!(State::from_proto(state.to_proto()).expect("what it writes it reads"), state);
+            assert_eq!(State::from_proto(state.to_proto()).expect("a written state can be read"), state);
             state = founded.state.clone();
         }
     });
@@ -363,7 +361,7 @@ fn fuzz_registry_commands() {
 fn fuzz_registry_states() {
     weft_fuzz::run(&[busy().state.to_proto().encode_to_vec()], |input| {
         let Ok(state) = RegistryState::decode(input) else { return };
-        // Refused, or a state that can be asked and written.
+        // The state must either be rejected or be serialisable again.
         drop(State::from_proto(state).map(|state| state.to_proto()));
     });
 }

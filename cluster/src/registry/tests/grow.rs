@@ -1,4 +1,4 @@
-//! Nodes that are drained and replaced, and clusters that go on after a majority was lost.
+//! Tests of draining and replacing nodes, and of recovery from quorum loss.
 
 use weft_proto::internal::v1::{DrainNode, EdgesLost, Recover, ReplicaRecord, ShardRecord};
 
@@ -16,7 +16,7 @@ fn new(id: u64, name: &str) -> NodeRecord {
     NodeRecord { level_max: 2, ..node(id, name, "a") }
 }
 
-/// Three nodes that know feature level 2, at which the cluster runs.
+/// Returns a cluster of three nodes at feature level 2.
 pub(super) fn upgraded() -> Log {
     let mut log = Log::founded();
     for id in 1..=3 {
@@ -41,7 +41,7 @@ fn nodes_are_drained_as_long_as_one_stays() {
     assert_eq!(draining(&log), [1, 2]);
     log.ok(register(NodeRecord { generation: 3, ..new(1, "n1") }));
     log.ok(register(new(22, "n2")));
-    assert_eq!(draining(&log), [1, 22], "also after a restart, and with another folder");
+    assert_eq!(draining(&log), [1, 22], "also after a restart, and with a new data directory");
     log.ok(undo(1));
     log.ok(drain(3, ""));
     assert_eq!(draining(&log), [3, 22]);
@@ -49,7 +49,7 @@ fn nodes_are_drained_as_long_as_one_stays() {
 }
 
 #[test]
-fn an_edge_node_is_gone_when_the_node_that_it_follows_says_so() {
+fn only_the_followed_node_can_report_an_edge_node_lost() {
     let lost = |followed| Command::EdgesLost(EdgesLost { followed, nodes: vec![4, 9] });
     Log::founded().refused_with(lost(1), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
@@ -83,11 +83,11 @@ fn a_node_is_drained_once_its_successor_is_here() {
     assert_eq!(draining(&log), [1, 2]);
     log.ok(undo(1));
     log.ok(register(NodeRecord { generation: 2, ..new(4, "n4") }));
-    assert_eq!(draining(&log), [2], "what is undone stays undone");
+    assert_eq!(draining(&log), [2], "an undone drain does not resume");
 }
 
 #[test]
-fn a_cluster_goes_on_with_what_is_left_of_it() {
+fn recovery_keeps_only_the_surviving_nodes_and_replicas() {
     let mut log = Log::founded();
     log.ok(register(node(4, "n4", "a")));
     let Some(Outcome::Topic(before)) = log.ok(create("before", 4)) else { panic!("a record") };
@@ -126,9 +126,9 @@ fn a_cluster_goes_on_with_what_is_left_of_it() {
         [(10, 1), (11, 2), (12, 4)],
         "a majority is left, and the others are replaced one by one"
     );
-    assert_eq!(row(state, 3), (vec![], vec![]), "it begins anew");
+    assert_eq!(row(state, 3), (vec![], vec![]), "the shard restarts empty");
     assert!(state.shards_version() > version, "a plan from before is of no use");
-    // What was given out in entries that are lost is never given again.
+    // IDs that the lost entries may have assigned are never reused.
     let Some(Outcome::Topic(after)) = log.ok(create("after", 1)) else { panic!("a record") };
     assert!(after.id > before.id + 1_000_000);
     log.ok(plan(log.state.shards_version(), &[(3, &[1, 4])]));

@@ -15,7 +15,7 @@ fn bind(group: &str, handler: Option<(&str, &str)>) -> Command {
     Command::BindHandler(BindHandler { topic: 1, group: group.into(), handler, instead_of: None })
 }
 
-/// A webhook that gets documents.
+/// Returns a webhook that receives structured events.
 fn webhook() -> HandlerRecord {
     HandlerRecord { service: "https://shop.example/events".into(), method: HANDLE.into(), structured: true }
 }
@@ -45,13 +45,13 @@ fn handled(log: &Log) -> Vec<(String, String)> {
 }
 
 #[test]
-fn groups_are_bound_to_handlers_and_let_go() {
+fn groups_are_bound_to_handlers_and_unbound() {
     let mut log = log();
     log.ok(bind("h", Some(("shop.Billing", HANDLE))));
     log.ok(bind("g", Some(("shop.Billing", HANDLE_BATCH))));
     log.ok(bind("g", Some(("shop.Stock", HANDLE))));
     assert_eq!(handled(&log), [("g".into(), "shop.Stock".into()), ("h".into(), "shop.Billing".into())]);
-    // Other settings leave it as it is.
+    // Changing other settings keeps the handler.
     log.ok(configure("type = a"));
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state), "a snapshot has it all");
     log.ok(bind("g", None));
@@ -63,7 +63,7 @@ fn groups_are_bound_to_handlers_and_let_go() {
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
 }
 
-/// A webhook that wants no more events must not take the place of the handler that came after it.
+/// A webhook that unsubscribes must not remove the handler that has replaced it.
 #[test]
 fn a_binding_ends_only_if_it_is_the_one_that_is_meant() {
     let mut log = log();
@@ -91,7 +91,7 @@ fn a_group_keeps_the_format_that_it_accepts() {
 }
 
 #[test]
-fn what_is_no_handler_or_no_filter_is_refused() {
+fn rejects_invalid_handlers_and_filters() {
     let mut log = log();
     let invalid = ErrorCode::InvalidArgument;
     log.refused_with(bind("none", Some(("a", HANDLE))), ErrorCode::UnknownGroup, "no group \"none\"");
@@ -134,7 +134,7 @@ fn named_observers_are_remembered() {
     assert!(known(&log).is_empty());
 }
 
-/// A node that does not know them would hold another registry.
+/// The registry of an older node would diverge.
 #[test]
 fn clusters_of_an_older_level_take_neither() {
     let mut log = log();
@@ -169,6 +169,6 @@ fn fuzz_handlers_of_the_registry() {
         log.index += 1;
         let entry = RegistryEntry { log_time_ms: 1, command: Some(command) };
         log.state.apply(LogPosition { term: 1, index: log.index }, &entry);
-        assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state), "what it writes it reads");
+        assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state), "a written state can be read");
     });
 }

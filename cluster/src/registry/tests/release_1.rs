@@ -49,7 +49,7 @@ fn proposals_carry_the_ack_deadline_for_release_1() {
 }
 
 #[test]
-fn joining_nodes_get_seats_as_in_release_1() {
+fn joining_nodes_become_voters_as_in_release_1() {
     let mut log = old_cluster();
     log.ok(register(old_node(2)));
     assert_eq!(seats(&log.state), [(1, 1)]);

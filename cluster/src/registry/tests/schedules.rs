@@ -29,15 +29,15 @@ fn names(state: &State) -> Vec<String> {
 }
 
 #[test]
-fn schedules_come_pause_and_go() {
+fn schedules_are_created_paused_and_deleted() {
     Log::founded().refused_with(create_schedule(1, schedule("a")), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.refused_with(create_schedule(1, schedule("a")), ErrorCode::UnknownTopic, "no topic");
     log.ok(create("orders", 4));
     let Some(Outcome::Schedule(record)) = log.ok(create_schedule(1, schedule("b"))) else { panic!("a record") };
-    let told = record.schedule.clone().unwrap_or_default();
-    assert_eq!((record.id, told.topic.as_str(), told.namespace.as_str()), (1, "orders", "default"));
-    assert_eq!((told.created_ms, record.since_ms), (log.time, log.time));
+    let stored = record.schedule.clone().unwrap_or_default();
+    assert_eq!((record.id, stored.topic.as_str(), stored.namespace.as_str()), (1, "orders", "default"));
+    assert_eq!((stored.created_ms, record.since_ms), (log.time, log.time));
     log.refused_with(create_schedule(1, schedule("b")), ErrorCode::FailedPrecondition, "already");
     log.ok(create_schedule(1, schedule("a")));
     assert_eq!(names(&log.state), ["a", "b"]);
@@ -45,7 +45,7 @@ fn schedules_come_pause_and_go() {
     log.ok(pause("b", true));
     assert_eq!(log.state.schedule("", "b").unwrap().since_ms, record.since_ms);
     log.ok(pause("b", false));
-    assert_eq!(log.state.schedule("", "b").unwrap().since_ms, log.time, "what was due in the pause does not count");
+    assert_eq!(log.state.schedule("", "b").unwrap().since_ms, log.time, "ticks during the pause are skipped");
     log.refused_with(pause("c", true), ErrorCode::NotFound, "no schedule default/c");
     log.refused_with(delete_schedule("c"), ErrorCode::NotFound, "no schedule default/c");
     log.ok(delete_schedule("b"));

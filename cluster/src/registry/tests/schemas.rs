@@ -26,7 +26,7 @@ fn record(log: &Log, topic: u32) -> Option<SchemaRecord> {
     log.state.schema_of(TopicId(topic)).cloned()
 }
 
-/// The id of a topic's newest version; 0: it has none.
+/// Returns the ID of a topic's newest schema version, or 0 if it has none.
 fn newest(log: &Log, topic: u32) -> u64 {
     record(log, topic).map_or(0, |record| record.versions.last().expect("never empty").id)
 }
@@ -36,7 +36,7 @@ fn versions(log: &Log, topic: u32) -> Vec<u32> {
 }
 
 #[test]
-fn schemas_have_versions_and_go_with_their_topic() {
+fn schemas_are_versioned_and_deleted_with_their_topic() {
     Log::founded().refused_with(set(1, 0, json("{}")), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.refused_with(set(1, 0, json("{}")), ErrorCode::UnknownTopic, "no topic with ID t1");
@@ -62,7 +62,7 @@ fn schemas_have_versions_and_go_with_their_topic() {
 }
 
 #[test]
-fn schemas_take_no_more_room_than_they_may() {
+fn schemas_respect_their_size_limits() {
     let mut log = upgraded();
     log.ok(create("a", 1));
     let mut refused = |definition, code, part: &str| log.refused_with(set(1, 0, definition), code, part);

@@ -1,18 +1,18 @@
-//! What has changed between two states.
+//! Tests of differences between two states, and of topic IDs and partitioners.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
 #[test]
-fn what_has_changed_is_found_by_topic() {
+fn topics_since_finds_changed_topics() {
     let mut log = Log::founded();
     for name in ["a", "b", "c", "d"] {
         log.ok(create(name, 2));
     }
     let before = log.state.clone();
     log.ok(register(node(4, "n4", "a")));
-    assert_eq!(log.state.topics_since(&before), BTreeSet::new(), "a node is no topic");
+    assert_eq!(log.state.topics_since(&before), BTreeSet::new(), "node changes do not count");
     log.ok(group(2, "g"));
     log.ok(delete("c"));
     log.ok(create("e", 1));
@@ -23,7 +23,7 @@ fn what_has_changed_is_found_by_topic() {
 }
 
 #[test]
-fn what_has_come_and_gone_since_is_noticed() {
+fn detects_objects_created_and_deleted_between_two_states() {
     let mut log = Log::founded();
     log.ok(create("a", 2));
     log.ok(group(1, "g"));
@@ -38,12 +38,12 @@ fn what_has_come_and_gone_since_is_noticed() {
         log.ok(go);
         assert_eq!(log.state.topics_since(&before), BTreeSet::new());
         assert!(log.state.has_forgotten_since(&before));
-        assert!(!log.state.has_forgotten_since(&between), "that one shows in what has changed");
+        assert!(!log.state.has_forgotten_since(&between), "`topics_since` reports that one");
     }
 }
 
 #[test]
-fn topics_change_no_places() {
+fn topics_do_not_change_the_placement() {
     let mut log = Log::founded();
     log.ok(plan(0, &[(0, &[1, 2, 3])]));
     let mut before = log.state.clone();

@@ -1,4 +1,4 @@
-//! Topics that know the ids of their events, and groups that park into each other's topics.
+//! Tests of topic settings and of dead-letter loops.
 
 use weft_fuzz::golden;
 use weft_proto::internal::v1::ConfigureTopic;
@@ -28,7 +28,7 @@ fn keep(name: &str, retention: Retention) -> Command {
 }
 
 #[test]
-fn a_topics_window_for_ids_may_change() {
+fn the_dedup_window_can_change() {
     Log::founded().refused_with(windowed("a", 5), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.ok(windowed("a", 5));
@@ -64,7 +64,7 @@ fn the_largest_event_of_a_topic_may_grow() {
 }
 
 #[test]
-fn when_events_go_may_change() {
+fn retention_can_change() {
     let age = |ms| Retention { age_ms: Some(ms), ..Retention::default() };
     Log::founded().refused_with(kept("a", age(5_000)), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
@@ -95,7 +95,7 @@ fn parks(topic: u32, into: &str) -> Command {
 }
 
 #[test]
-fn parked_events_do_not_go_round_in_circles() {
+fn rejects_dead_letter_loops() {
     let mut log = upgraded();
     for name in ["a", "b", "c", "a.h.parked"] {
         log.ok(create(name, 1));

@@ -1,4 +1,4 @@
-//! A shard's log and state, as they are on disks and links.
+//! Golden bytes and fuzz tests of a shard's log entries and state.
 
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{
@@ -21,7 +21,7 @@ fn entries() -> [ShardEntry; 4] {
     ]
 }
 
-/// A state with something of everything.
+/// Returns a state with producers, cursors, outbox records, delayed events and schedules.
 fn busy() -> State {
     let mut bench = Bench::new();
     for entry in entries() {
@@ -127,10 +127,10 @@ fn fuzz_shard_commands() {
     weft_fuzz::run(&entries.map(|entry| entry.encode_to_vec()).collect::<Vec<_>>(), |input| {
         let Ok(entry) = ShardEntry::decode(input) else { return };
         bench.at.index += 1;
-        // A batch that is damaged is refused, and nothing has changed.
+        // A corrupt batch is rejected without changing the state.
         let _ = bench.state.apply(bench.at, entry, &mut Outcome::default());
     });
-    State::from_proto(bench.state.to_proto()).expect("what it writes it reads");
+    State::from_proto(bench.state.to_proto()).expect("a written state can be read");
 }
 
 /// A manifest comes from a peer.
@@ -141,7 +141,7 @@ fn fuzz_shard_snapshots() {
         let state = SnapshotManifest::decode(input).map(|manifest| manifest.state);
         for state in [state.ok(), Some(Bytes::copy_from_slice(input))].into_iter().flatten() {
             let Ok(state) = ShardState::decode(state) else { continue };
-            // Refused, or a state that can be asked and written.
+            // The state must either be rejected or be serialisable again.
             drop(State::from_proto(state).map(|state| state.to_proto()));
         }
     });

@@ -1,17 +1,17 @@
-//! Producers that lose answers, send again and begin anew, against a log that remembers every event.
+//! Producers that lose responses, resend and restart their sessions, checked against a complete log.
 
 use weft_proto::internal::v1::Sequencing;
 
 use super::*;
 
-/// What a producer sends.
+/// The batch that a producer sends.
 #[derive(Clone, Debug)]
 enum Send {
     /// The batch after its last.
     Next,
     /// The n-th newest of its batches again.
     Again(usize),
-    /// Any numbers.
+    /// A batch with an arbitrary first sequence number.
     Any(u64),
 }
 
@@ -22,7 +22,7 @@ struct Try {
     send: Send,
     count: u64,
     accepted: bool,
-    /// The replica is restored from a snapshot before.
+    /// Whether the replica is first restored from a snapshot.
     restored: bool,
 }
 
@@ -32,7 +32,7 @@ fn a_try() -> impl Strategy<Value = Try> {
         3 => (0..PRODUCER_BATCHES_KEPT + 4).prop_map(Send::Again),
         1 => (0..60u64).prop_map(Send::Any),
     ];
-    // Most tries are of one session, so that it comes to have more batches than are kept.
+    // Most attempts use one session, so that it exceeds the number of remembered batches.
     let session = prop_oneof![20 => Just(1u32), 1 => 0..4u32];
     let rest = (send, 1..4u64, proptest::bool::weighted(0.1), proptest::bool::weighted(0.1));
     (1..3u64, session, rest).prop_map(|(producer, session, (send, count, accepted, restored))| Try {
@@ -45,7 +45,7 @@ fn a_try() -> impl Strategy<Value = Try> {
     })
 }
 
-/// An event as its producer counts it: the producer, its session, the number.
+/// Identifies an event by producer, session and sequence number.
 type Counted = (u64, u32, u64);
 
 /// A batch that is stored.
@@ -57,7 +57,8 @@ struct Known {
 }
 
 proptest! {
-    /// Every event is stored once and in the order of its numbers, a receipt says where it is, and a refusal is true.
+    /// Every event is stored once and in sequence order, each receipt has the right offset, and each rejection is
+    /// justified.
     #[test]
     fn every_event_is_stored_once(tries in proptest::collection::vec(a_try(), 1..150)) {
         let mut bench = Bench::new();

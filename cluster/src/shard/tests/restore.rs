@@ -66,7 +66,7 @@ fn log_times_stay_in_order_and_never_pass_the_present() {
 }
 
 #[test]
-fn a_repeated_command_stores_only_what_is_new() {
+fn a_repeated_command_stores_only_new_batches() {
     let mut bench = Bench::new();
     restore(&mut bench, chunk(5, &[(5, 2, 10)])).unwrap();
     let headers = restore(&mut bench, chunk(5, &[(5, 2, 10), (7, 1, 10)])).unwrap();

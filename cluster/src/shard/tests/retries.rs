@@ -1,11 +1,11 @@
-//! Events that fail, are given up and are given out once more: against a list, and all the way to the dead-letter topic.
+//! Model tests of failed, parked and redelivered events, including their path to the dead-letter topic.
 
 use super::*;
 use crate::ids::ShardId;
 
 const EVENTS: usize = 16;
 
-/// What a list knows of an event: whether it is handled, and its failures and next try if it waits for one.
+/// The model of an event: whether it is acked, and the failure count and due time of its pending retry.
 type Known = (bool, Option<(u32, i64)>);
 
 fn ranges() -> impl Strategy<Value = Vec<(u64, u64)>> {
@@ -17,13 +17,13 @@ fn group(bench: &Bench) -> &Group {
     bench.home().group(GroupId(GROUP)).expect("it was put")
 }
 
-/// Events whose group gives them up, on their way.
+/// A step on the path from parking to the dead-letter topic.
 #[derive(Clone, Debug)]
-enum Way {
-    GiveUp(usize),
-    /// So many records get their place.
+enum Way/*=>OutboxStep*/ {
+    GiveUp/*=>Park*/(usize),
+    /// Assigns sequence numbers to this many records.
     Route(usize),
-    /// The owner publishes so many records behind the first ones, and dies before their receipts are noted, or not.
+    /// The leader skips `behind` records and publishes `count`. If it `dies`, their receipts are not recorded.
     Publish {
         behind: usize,
         count: usize,
@@ -31,7 +31,7 @@ enum Way {
     },
 }
 
-fn way() -> impl Strategy<Value = Way> {
+fn way/*=>outbox_step*/() -> impl Strategy<Value = Way> {
     prop_oneof![
         2 => (1..6usize).prop_map(Way::GiveUp),
         2 => (1..6usize).prop_map(Way::Route),
@@ -39,13 +39,13 @@ fn way() -> impl Strategy<Value = Way> {
     ]
 }
 
-/// A shard whose group gives events up, and the partition that these go to.
+/// A shard whose group parks events, and the destination partition.
 struct Parking {
     source: Bench,
     target: Bench,
     /// Records whose event was stored there, in order.
     stored: Vec<u64>,
-    given_up: u64,
+    given_up/*=>parked_count*/: u64,
 }
 
 impl Parking {
@@ -55,8 +55,8 @@ impl Parking {
         Parking { source, target: Bench::new(), stored: Vec::new(), given_up: 0 }
     }
 
-    fn go(&mut self, way: &Way) {
-        match *way {
+    fn go(&mut self, step: &Way) {
+        match *step {
             Way::GiveUp(count) => {
                 let first = self.source.home().end().0;
                 self.source.append(packed(count, 1, None));
@@ -85,7 +85,7 @@ impl Parking {
                         }
                         // It was stored long ago, and its receipt is forgotten.
                         Err(ErrorCode::FailedPrecondition) => ids.push(id),
-                        // One before it is not there yet.
+                        // An earlier record has not been stored yet.
                         Err(refused) => assert!(refused == ErrorCode::SequenceGap && behind > 0, "{refused:?}"),
                     }
                 }
@@ -143,13 +143,13 @@ proptest! {
         }
     }
 
-    /// Whatever owners do twice or leave undone, each event that was given up is in the dead-letter topic once.
+    /// Each parked event is stored in the dead-letter topic once, even if leaders repeat or abandon steps.
     #[test]
-    fn what_is_given_up_is_published_once(ways in proptest::collection::vec(way(), 1..60)) {
+    fn parked_events_are_published_once(steps in proptest::collection::vec(way(), 1..60)) {
         let mut parking = Parking::new();
-        for way in ways {
+        for step in steps {
             parking.source.state = State::from_proto(parking.source.state.to_proto()).unwrap();
-            parking.go(&way);
+            parking.go(&step);
         }
         while parking.source.state.outbox().records().len() > 0 {
             parking.go(&Way::Route(usize::MAX));

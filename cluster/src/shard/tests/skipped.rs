@@ -4,9 +4,9 @@ use weft_proto::internal::v1::{ConditionVerdict, Skipped};
 
 use super::*;
 
-/// What a client is told about a batch.
+/// The result that a client receives for a batch.
 #[derive(Clone, Debug, PartialEq)]
-struct Told {
+struct Told/*=>BatchResult*/ {
     /// `None` if nothing is stored.
     offset: Option<u64>,
     stored: u32,
@@ -14,7 +14,7 @@ struct Told {
     condition_failed: bool,
 }
 
-fn told(offset: Option<u64>, stored: u32, skipped: &[u32]) -> Told {
+fn told/*=>batch_result*/(offset: Option<u64>, stored: u32, skipped: &[u32]) -> Told {
     Told { offset, stored, skipped: skipped.to_vec(), condition_failed: false }
 }
 

@@ -25,7 +25,7 @@ fn tick(number: u64, at_ms: i64) -> Tick {
     Tick { schedule: 7, number, at_ms, packed: packed(1, 1, None) }
 }
 
-/// One of each.
+/// Returns an entry with one timer command of each kind.
 pub(super) fn entry() -> ShardEntry {
     let timed = TimedCommands {
         cancel_tickets: vec![2],
@@ -95,12 +95,12 @@ fn a_producer_that_repeats_a_delayed_batch_gets_its_ticket_again() {
         matches!(again, AppendResult::Duplicate { ticket: Some(2), count: 2, .. }),
         "also when it is late: {again:?}"
     );
-    assert!(matches!(bench.append(from(9, 1, 2, 1)), AppendResult::Stored(_)), "its numbers go on");
+    assert!(matches!(bench.append(from(9, 1, 2, 1)), AppendResult::Stored(_)), "its sequence continues");
     assert!(matches!(bench.append(from(9, 1, 2, 1)), AppendResult::Duplicate { ticket: None, .. }));
 }
 
 #[test]
-fn buckets_go_when_nothing_in_them_waits() {
+fn full_buckets_are_dropped_when_no_event_waits() {
     let mut bench = Bench::new();
     let large = |due| {
         let mut packer = Packer::new(Limits { event_bytes: 8 << 20, ..Limits::default() });
@@ -122,13 +122,13 @@ fn buckets_go_when_nothing_in_them_waits() {
         bench.apply(ShardEntry { timed: Some(timed), ..ShardEntry::default() }).dropped
     };
     assert_eq!(cancel(&mut bench, 0), [first]);
-    assert_eq!(cancel(&mut bench, 1), [], "it has room for more");
+    assert_eq!(cancel(&mut bench, 1), [], "the newest bucket is not full");
     assert_eq!(bucket(bench.append(delayed(1, 5_000, None))), second);
     assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
 }
 
 #[test]
-fn what_waits_goes_with_its_topic() {
+fn dropping_a_topic_drops_its_delayed_events_and_schedules() {
     let mut bench = Bench::new();
     bench.append(delayed(2, 5_000, None));
     bench.apply(entry());
@@ -195,7 +195,7 @@ enum Act {
         due: i64,
     },
     Cancel(u64),
-    /// As an owner does, with what was due when it looked so many steps ago.
+    /// Fires the tickets that were due at the last `Look`, as a leader with outdated knowledge does.
     Fire,
     Look,
     Restart,
@@ -212,11 +212,11 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    /// A ticket becomes exactly one offset or one cancellation, whatever stale owners propose.
+    /// A ticket ends with exactly one offset or one cancellation, even if stale leaders propose it.
     #[test]
     fn a_ticket_ends_once(acts in proptest::collection::vec(act(), 1..60)) {
         let mut bench = Bench::new();
-        // For each ticket how it ended; the offsets given out.
+        // How each ticket ended. `offsets` counts the assigned offsets.
         let mut model = BTreeMap::<u64, Option<Ended>>::new();
         let mut offsets = 0;
         let mut seen = Vec::new();

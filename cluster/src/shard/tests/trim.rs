@@ -1,4 +1,4 @@
-//! Partitions that let events go, and groups that are told to go on elsewhere.
+//! Tests of retention, compaction and seeks.
 
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{Awaited as Named, TrimPartition};
@@ -26,7 +26,7 @@ fn begun(events: usize) -> Bench {
     bench
 }
 
-/// The same in a topic whose events go when they are old.
+/// Like `begun`, with retention by age.
 fn aging(events: usize) -> Bench {
     let mut bench = begun(events);
     bench.apply(limited(Retention { age_ms: Some(60_000), ..Retention::default() }));
@@ -38,7 +38,7 @@ fn missed(bench: &Bench) -> u64 {
 }
 
 #[test]
-fn a_group_goes_on_at_the_start_and_is_told_what_it_has_missed() {
+fn a_trim_advances_the_cursor_and_counts_missed_events() {
     let mut bench = aging(10);
     let outcome = bench.apply(to(5));
     assert_eq!(outcome.trimmed, [Trimmed { partition: HOME, start: Offset(5), events: 5, missed: 3 }]);
@@ -46,15 +46,15 @@ fn a_group_goes_on_at_the_start_and_is_told_what_it_has_missed() {
     for late in [3, 5, 11] {
         assert!(bench.apply(to(late)).trimmed.is_empty(), "it never goes back, nor beyond the end");
     }
-    assert_eq!(bench.ack(1, &[(3, 6)]), Ok(()), "a consumer that had some of them may say so");
+    assert_eq!(bench.ack(1, &[(3, 6)]), Ok(()), "deleted events can still be acked");
     assert_eq!((bench.cursor(), missed(&bench)), ((7, vec![]), 3));
     assert_eq!(bench.apply(to(10)).trimmed[0].missed, 3);
-    assert_eq!(bench.short(packed(1, 1, None)), Ok((true, 10, 1)), "offsets go on");
+    assert_eq!(bench.short(packed(1, 1, None)), Ok((true, 10, 1)), "offsets continue");
     assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
 }
 
 #[test]
-fn who_looks_for_what_may_go_passes_over_all_other_partitions() {
+fn the_retention_index_lists_only_non_empty_partitions_with_a_policy() {
     let mut bench = Bench::new();
     let found = |bench: &Bench| {
         assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
@@ -79,7 +79,7 @@ fn who_looks_for_what_may_go_passes_over_all_other_partitions() {
 }
 
 #[test]
-fn nothing_is_left_of_what_was_to_be_tried_again() {
+fn a_trim_drops_pending_retries() {
     let mut bench = aging(10);
     let failed = vec![FailedEvent { offset: 1, failures: 2, wait_ms: 500 }];
     let redeliver = vec![Range { first: 2, last: 2 }];
@@ -88,7 +88,7 @@ fn nothing_is_left_of_what_was_to_be_tried_again() {
     assert_eq!((waiting(&bench), bench.home().acked_below()), (2, Some(Offset(1))));
     bench.apply(to(4));
     assert_eq!(waiting(&bench), 0);
-    // What a consumer still has of them is neither parked nor given out once more.
+    // Deleted events are neither parked nor redelivered.
     let parked = vec![ParkedEvent { offset: 3, failures: 3, reason: "no".into() }];
     let redeliver = vec![Range { first: 0, last: 3 }];
     bench.apply(ShardEntry { acks: vec![AckCommand { parked, redeliver, ..ack(1, &[]) }], ..ShardEntry::default() });
@@ -108,7 +108,7 @@ fn a_parked_event_stays_until_it_is_published() {
 }
 
 #[test]
-fn what_was_decided_before_a_change_lets_nothing_go() {
+fn a_seek_or_policy_change_invalidates_a_proposed_trim() {
     let mut bench = begun(10);
     bench.apply(limited(Retention { acked: Some(true), ..Retention::default() }));
     bench.ack(1, &[(0, 7)]).unwrap();
@@ -122,7 +122,7 @@ fn what_was_decided_before_a_change_lets_nothing_go() {
 }
 
 #[test]
-fn who_waits_for_an_event_that_goes_is_told() {
+fn a_deleted_awaited_event_is_reported_as_expired() {
     let mut bench = aging(3);
     let awaited = Some(Named { groups: vec![GROUP] });
     let append = Append { awaited, ..append(packed(1, 1, None)) };
@@ -138,7 +138,7 @@ fn compact(compacted_below: u64) -> ShardEntry {
 }
 
 #[test]
-fn what_somebody_needs_is_not_compacted() {
+fn parked_and_awaited_events_block_compaction() {
     let mut bench = begun(10);
     let left = |bench: &Bench| bench.state.to_rewrite(HOME).map(|left| (left.below.0, left.rewritten.0));
     bench.apply(compact(5));
@@ -163,13 +163,13 @@ fn what_somebody_needs_is_not_compacted() {
     let append = Append { awaited, ..append(packed(1, 1, None)) };
     bench.apply(ShardEntry { appends: vec![append], ..ShardEntry::default() });
     bench.apply(compact(11));
-    assert_eq!(left(&bench), Some((10, 6)), "somebody waits for the last to be handled");
+    assert_eq!(left(&bench), Some((10, 6)), "a publisher waits for the last to be handled");
     bench.ack(1, &[(0, 10)]).unwrap();
     assert_eq!(left(&bench), Some((11, 6)));
 }
 
 #[test]
-fn what_a_group_may_have_to_park_is_not_compacted_before() {
+fn events_that_may_be_parked_block_compaction() {
     let mut bench = begun(10);
     bench.apply(limited(Retention { compacted: Some(true), ..Retention::default() }));
     bench.apply(compact(8));
@@ -190,11 +190,11 @@ fn what_a_group_may_have_to_park_is_not_compacted_before() {
     assert_eq!(left(&bench), Some(4));
     bench.now += 2 * 3_600_000;
     bench.apply(ShardEntry::default());
-    assert_eq!(left(&bench), Some(8), "nobody has tried it for long");
+    assert_eq!(left(&bench), Some(8), "its retry is long overdue");
 }
 
 #[test]
-fn tombstones_outlive_what_they_take_away() {
+fn tombstones_outlive_the_events_they_delete() {
     let mut bench = begun(10);
     bench.apply(limited(Retention { compacted: Some(true), tombstones_ms: Some(5_000), ..Retention::default() }));
     let steps = [(10_000, 2, 0), (14_999, 4, 0), (15_000, 6, 2), (19_999, 7, 2), (20_000, 8, 6)];
@@ -226,7 +226,7 @@ fn segments_begin_at_the_same_offsets_on_every_replica() {
 }
 
 #[test]
-fn a_group_may_go_back_and_ahead() {
+fn a_group_can_seek_in_both_directions() {
     let mut bench = aging(10);
     bench.apply(to(1));
     let mut seek = |offset| {
@@ -271,7 +271,7 @@ fn commands_and_states_of_compaction_do_not_change() {
 enum Step {
     Publish(usize),
     Ack(u64, u64),
-    /// The owner decides, with the segments as they are.
+    /// The leader evaluates retention on the current segments.
     Decide,
     Seek(u64),
     Wait(i64),
@@ -299,15 +299,15 @@ fn any_retention() -> impl Strategy<Value = Retention> {
 }
 
 proptest! {
-    /// Whatever happens in between: a partition begins where a segment does, a group is never before that, and each event is
-    /// either handled, missed or still to come.
+    /// A partition always starts at a segment boundary, no cursor is before that start, and each event is acked, missed
+    /// or pending.
     #[test]
-    fn no_event_is_lost_without_a_word(retention in any_retention(), steps in proptest::collection::vec(step(), 1..60)) {
+    fn no_event_is_lost_silently(retention in any_retention(), steps in proptest::collection::vec(step(), 1..60)) {
         let mut bench = Bench::new();
         bench.put_group(StartAt::Earliest as u32);
         bench.apply(limited(retention));
         let mut segments: Vec<Segment> = Vec::new();
-        // What has been acked, or passed over by a seek.
+        // The offsets that were acked, or skipped by a seek.
         let mut done = BTreeSet::new();
         let mut lost = 0;
         for step in steps {

@@ -1,4 +1,4 @@
-//! Events that publishers wait for, and ids that come again.
+//! Tests of awaited events and of deduplication by ID.
 
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{Awaited as Named, HandledTold, WorkResult};
@@ -39,23 +39,23 @@ impl Bench {
         assert_eq!(self.apply(ShardEntry { acks: vec![command], ..ShardEntry::default() }).acks, [Ok(())]);
     }
 
-    /// By group: how, and what was said. `None`: it is under way.
+    /// Returns each group's outcome with its result or reason, or `None` while a group is pending.
     fn outcome(&self, offset: u64) -> Option<Vec<(u32, HandledAs, String)>> {
         let outcomes = match self.state.awaited().outcomes(HOME, offset) {
-            Outcomes::Unknown => panic!("nobody waits for it"),
+            Outcomes::Unknown => panic!("the event is not awaited"),
             Outcomes::Pending => return None,
             Outcomes::Done(outcomes) => outcomes,
         };
-        let told = |(group, outcome): (&GroupId, &super::super::awaited::Outcome)| {
-            let said = String::from_utf8_lossy(&outcome.result).into_owned() + &outcome.reason;
-            (group.0, outcome.how, said)
+        let describe = |(group, outcome): (&GroupId, &super::super::awaited::Outcome)| {
+            let text = String::from_utf8_lossy(&outcome.result).into_owned() + &outcome.reason;
+            (group.0, outcome.how, text)
         };
-        Some(outcomes.iter().map(told).collect())
+        Some(outcomes.iter().map(describe).collect())
     }
 }
 
 #[test]
-fn an_outcome_is_what_each_group_has_said_first() {
+fn the_first_outcome_of_each_group_counts() {
     let mut bench = Bench::with_groups(&[4, 5]);
     assert_eq!(bench.publish(awaited(2, &[])), Ok(0));
     assert_eq!(bench.publish(awaited(1, &[5])), Ok(2));
@@ -67,7 +67,7 @@ fn an_outcome_is_what_each_group_has_said_first() {
     let parked = vec![ParkedEvent { offset: 1, failures: 3, reason: "no".into() }];
     bench.settle(AckCommand { group: 5, parked, ..ack(1, &[(2, 2)]) });
     bench.settle(AckCommand { group: 5, ..ack(1, &[(1, 1)]) });
-    let acked = |group, said: &str| (group, HandledAs::Acked, said.to_owned());
+    let acked = |group, text: &str| (group, HandledAs::Acked, text.to_owned());
     assert_eq!(bench.outcome(1), Some(vec![acked(4, "paid"), (5, HandledAs::Parked, "no".into())]));
     assert_eq!(bench.outcome(2), Some(vec![acked(5, "")]));
     let drop_groups = vec![DropGroup { topic: 1, group: 5 }];
@@ -79,41 +79,41 @@ fn an_outcome_is_what_each_group_has_said_first() {
 }
 
 #[test]
-fn outcomes_make_room_when_they_are_told_or_old() {
+fn reported_and_old_outcomes_are_evicted() {
     let mut bench = Bench::with_groups(&[4]);
     let all = u64::try_from(AWAITED_MAX).unwrap();
     for first in (0..all).step_by(1_000) {
         assert_eq!(bench.publish(awaited(1_000, &[])), Ok(first));
     }
     assert_eq!(bench.publish(awaited(1, &[])), Err(ErrorCode::Overloaded));
-    let told = |first, last| HandledTold { topic: 1, partition: 0, offsets: Some(Range { first, last }) };
+    let reported = |first, last| HandledTold { topic: 1, partition: 0, offsets: Some(Range { first, last }) };
     bench.settle(AckCommand { group: 4, ..ack(1, &[(0, 9)]) });
-    bench.apply(ShardEntry { handled_told: vec![told(5, 20)], ..ShardEntry::default() });
-    assert_eq!(bench.outcome(5), Some(vec![(4, HandledAs::Acked, String::new())]), "it may be asked for again");
+    bench.apply(ShardEntry { handled_told: vec![reported(5, 20)], ..ShardEntry::default() });
+    assert_eq!(bench.outcome(5), Some(vec![(4, HandledAs::Acked, String::new())]), "it can be fetched again");
     assert_eq!(bench.publish(awaited(5, &[])), Ok(all));
     assert_eq!(bench.state.awaited().outcomes(HOME, 9), Outcomes::Unknown);
     assert_ne!(bench.state.awaited().outcomes(HOME, 4), Outcomes::Unknown);
-    assert_eq!(bench.publish(awaited(1, &[])), Err(ErrorCode::Overloaded), "what is under way is not told");
+    assert_eq!(bench.publish(awaited(1, &[])), Err(ErrorCode::Overloaded), "pending events are not marked as reported");
     bench.now += OUTCOME_KEPT_MS + 1;
     assert_eq!(bench.publish(awaited(5, &[])), Ok(all + 5));
     assert_eq!(bench.publish(awaited(1, &[])), Err(ErrorCode::Overloaded));
     bench.now += AWAITED_MS_MAX + 1;
     assert_eq!(bench.publish(awaited(1, &[])), Ok(all + 10));
-    assert_eq!(bench.state.awaited().count(), 1, "whoever waited has gone");
+    assert_eq!(bench.state.awaited().count(), 1, "overdue events are evicted");
     assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
 }
 
 #[test]
-fn results_without_room_are_left_out() {
+fn results_over_the_limit_are_omitted() {
     let mut bench = Bench::with_groups(&[4]);
     let count = super::super::RESULTS_BYTES_MAX / super::super::RESULT_BYTES_MAX + 1;
     bench.publish(awaited(count, &[])).unwrap();
-    let said =
+    let work_result =
         |offset| WorkResult { offset, result: vec![7; super::super::RESULT_BYTES_MAX].into(), left_out_bytes: 0 };
     let last = count as u64 - 1;
-    bench.settle(AckCommand { group: 4, results: (0..=last).map(said).collect(), ..ack(1, &[(0, last)]) });
-    let (_, how, told) = bench.outcome(last).unwrap().remove(0);
-    assert!(how == HandledAs::Acked && told.contains("results_bytes_max"), "{told}");
+    bench.settle(AckCommand { group: 4, results: (0..=last).map(work_result).collect(), ..ack(1, &[(0, last)]) });
+    let (_, how, text) = bench.outcome(last).unwrap().remove(0);
+    assert!(how == HandledAs::Acked && text.contains("results_bytes_max"), "{text}");
 }
 
 fn named(source: &str, id: &str, producer: Option<Producer>) -> Bytes {
@@ -130,7 +130,7 @@ fn windowed(ms: u32) -> Bench {
 }
 
 #[test]
-fn an_id_that_comes_again_gets_its_first_receipt() {
+fn a_repeated_id_gets_its_first_receipt() {
     let mut bench = windowed(1_000);
     assert_eq!(bench.short(named("a", "bc", None)), Ok((true, 0, 1)));
     assert_eq!(bench.short(named("ab", "c", None)), Ok((true, 1, 1)), "another source");
@@ -138,7 +138,7 @@ fn an_id_that_comes_again_gets_its_first_receipt() {
     assert_eq!(bench.short(named("", "", None)), Ok((true, 3, 1)), "no id");
     bench.at.term = 2;
     assert_eq!(bench.short(named("a", "bc", None)), Ok((false, 0, 1)));
-    // A producer goes on behind one that was there, and is told the same if it asks again.
+    // A duplicate ID advances the producer's sequence, and a resend gets the same receipt.
     let producer = |first_sequence| Some(Producer { id: 9, epoch: 1, first_sequence });
     assert_eq!(bench.short(named("a", "bc", producer(0))), Ok((false, 0, 1)));
     assert_eq!(bench.short(named("a", "x", producer(1))), Ok((true, 4, 2)));
@@ -146,7 +146,7 @@ fn an_id_that_comes_again_gets_its_first_receipt() {
     let shard = Some(Producer { id: 1 << 63, epoch: 0, first_sequence: 0 });
     assert_eq!(bench.short(named("a", "bc", shard)), Ok((true, 5, 2)), "a parked event is a copy");
     bench.now += 1_000;
-    assert_eq!(bench.short(named("a", "bc", None)), Ok((true, 6, 2)), "its window is over");
+    assert_eq!(bench.short(named("a", "bc", None)), Ok((true, 6, 2)), "its window has ended");
     assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
 }
 
@@ -180,7 +180,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Ids and outcomes are those of a list that is looked through, on a replica that is restored at every step.
+    /// IDs and outcomes match a simple list, on a replica that is restored from a snapshot at every step.
     #[test]
     fn ids_and_outcomes_agree_with_a_list(steps in proptest::collection::vec(step(), 1..80)) {
         const WINDOW_MS: i64 = 1_000;
@@ -239,16 +239,16 @@ proptest! {
                     prop_assert_eq!(bench.state.awaited().outcomes(HOME, offset as u64), Outcomes::Unknown);
                     continue;
                 };
-                let told = bench.outcome(offset as u64);
-                let told = told.map(|told| told.into_iter().map(|(group, how, _)| (group, how)).collect::<Vec<_>>());
+                let actual = bench.outcome(offset as u64);
+                let actual = actual.map(|actual| actual.into_iter().map(|(group, how, _)| (group, how)).collect::<Vec<_>>());
                 let all = groups.iter().map(|(group, how)| Some((*group, (*how)?))).collect::<Option<Vec<_>>>();
-                prop_assert_eq!(told, all);
+                prop_assert_eq!(actual, all);
             }
         }
     }
 }
 
-/// What feature level 2 has brought.
+/// Covers the fields of feature level 2.
 #[test]
 fn commands_and_states_of_work_do_not_change() {
     let entry = ShardEntry {
@@ -270,7 +270,7 @@ fn commands_and_states_of_work_do_not_change() {
     golden_state("shard-state-work", &busy());
 }
 
-/// A state with ids, and events that are waited for, under way, and through.
+/// Returns a state with event IDs, and with pending and finished awaited events.
 pub(super) fn busy() -> State {
     let mut bench = windowed(1_000);
     bench.apply(ShardEntry { put_groups: vec![group_of(4)], ..ShardEntry::default() });
@@ -279,7 +279,7 @@ pub(super) fn busy() -> State {
     let results = vec![WorkResult { offset: 1, result: "r".into(), left_out_bytes: 0 }];
     let parked = vec![ParkedEvent { offset: 2, failures: 3, reason: "no".into() }];
     bench.settle(AckCommand { group: 4, results, parked, ..ack(1, &[(1, 1)]) });
-    let told = HandledTold { topic: 1, partition: 0, offsets: Some(Range { first: 1, last: 1 }) };
-    bench.apply(ShardEntry { handled_told: vec![told], ..ShardEntry::default() });
+    let reported = HandledTold { topic: 1, partition: 0, offsets: Some(Range { first: 1, last: 1 }) };
+    bench.apply(ShardEntry { handled_told: vec![reported], ..ShardEntry::default() });
     bench.state
 }

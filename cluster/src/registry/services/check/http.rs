@@ -1,4 +1,4 @@
-//! What only HTTP services have: routes, and keys in their requests.
+//! Validates the settings that only HTTP services have: routes and call keys.
 
 use weft_proto::internal::v1::PutInstance;
 use weft_proto::v1::Error;
@@ -8,12 +8,12 @@ use crate::registry::apply::{full, invalid};
 use crate::registry::limits::GRPC_SERVICES_MAX;
 use crate::registry::names::{self, HTTP};
 
-/// Where a request to an HTTP service has its key.
+/// The location of the call key in an HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpKey<'a> {
     /// In the header of this name.
     Header(&'a str),
-    /// In this segment of its path, from 1 on.
+    /// In this path segment, counted from 1.
     Segment(usize),
 }
 
@@ -31,10 +31,10 @@ impl<'a> HttpKey<'a> {
     }
 }
 
-/// Gives a registration the names that its service is found by: its own, and the routes that it brings.
+/// Normalizes the lookup names of a registration: the service's own name, followed by its routes.
 ///
 /// # Errors
-/// INVALID_ARGUMENT: one sentence that says what is wrong and what would be right.
+/// INVALID_ARGUMENT, with the problem and the remedy.
 pub(super) fn complete(put: &mut PutInstance) -> Result<(), Error> {
     let check = put.instance.as_ref().and_then(|instance| instance.check.as_ref()?.kind.as_ref());
     let has_thrift = put.instance.as_ref().is_some_and(|instance| instance.thrift.is_some());
@@ -45,7 +45,7 @@ pub(super) fn complete(put: &mut PutInstance) -> Result<(), Error> {
     Ok(())
 }
 
-/// The name of a service, and its routes behind it.
+/// Returns the service's name, followed by its distinct canonical routes.
 fn named(service: &str, routes: &[String]) -> Result<Vec<String>, Error> {
     let mut names = vec![service.to_owned()];
     for route in routes.iter().filter(|route| *route != service) {
@@ -57,10 +57,10 @@ fn named(service: &str, routes: &[String]) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// The same of a service that has no other routes: without any it takes the requests whose path begins with its name.
+/// Like `named`, but a service without routes gets the default one: any host, with its name as the path prefix.
 ///
 /// # Errors
-/// INVALID_ARGUMENT: one sentence that says what is wrong and what would be right.
+/// INVALID_ARGUMENT, with the problem and the remedy.
 pub(in crate::registry::services) fn all_names(service: &str, routes: &[String]) -> Result<Vec<String>, Error> {
     let mut names = named(service, routes)?;
     if names.len() == 1 {
@@ -84,7 +84,7 @@ pub(in crate::registry::services) fn routes(service: &str, routes: &[String]) ->
     Ok(names)
 }
 
-/// Methods of HTTP are told apart by case, and all that are in use are in capitals.
+/// HTTP methods are case-sensitive, and all that are in use are upper case.
 pub(super) fn check_method(entry: &str, method: &str) -> Result<(), Error> {
     if !method.bytes().any(|byte| byte.is_ascii_lowercase()) {
         return Ok(());

@@ -8,10 +8,10 @@ use crate::registry::apply::invalid;
 use crate::registry::limits::{NODE_TEXT_BYTES_MAX, ONEWAY_METHODS_MAX};
 use crate::registry::names::{self, THRIFT};
 
-/// Checks what an instance of `service` says of Thrift.
+/// Validates the Thrift settings of an instance of `service`.
 ///
 /// # Errors
-/// INVALID_ARGUMENT: one sentence that says what is wrong and what would be right.
+/// INVALID_ARGUMENT, with the problem and the remedy.
 pub(super) fn check(service: &str, grpc_services: &[String], instance: &InstanceRecord) -> Result<(), Error> {
     let method = match instance.check.as_ref().and_then(|check| check.kind.as_ref()) {
         Some(Kind::ThriftMethod(method)) => Some(method),
