@@ -1,4 +1,4 @@
-//! A simulated cluster: nodes that live, die and come back, and the faults that a plan names.
+//! A simulated cluster: starts, stops and restarts nodes, and injects the faults of a plan.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -25,22 +25,22 @@ use crate::workload::{calls, thrift};
 pub const CLIENTS: &str = "clients";
 /// The hosts on which the instances of a service run.
 pub const INSTANCES: [&str; 2] = ["i1", "i2"];
-/// Where a node keeps its data.
+/// Each node's data directory.
 pub const DATA: &str = "/data";
-/// The usual latency of a message.
+/// The minimum and maximum message latency without faults.
 const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
-/// A process that ended by itself is started again after this.
+/// The delay before a node that exited is restarted.
 const RESTART: Duration = Duration::from_millis(500);
-/// How often the harness looks whether an operator has begun.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
-/// A node that ends by itself more often than this is left alone: it is broken for good.
+/// How often the harness checks whether an operator has begun its leadership transfers.
+const LOOK_AGAIN/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(1);
+/// A node that exits more often than this counts as permanently broken, and is not restarted.
 const RESTARTS_MAX: u32 = 20;
 
 /// The nodes under simulation.
 pub struct Cluster<'a> {
     /// turmoil's simulation; the harness adds its clients.
     pub sim: turmoil::Sim<'a>,
-    /// One per node.
+    /// Each node's disk and fault settings.
     pub controls: Vec<Arc<Control>>,
     history: History,
     ended: Ended,
@@ -54,15 +54,15 @@ pub struct Cluster<'a> {
     restarts: Vec<u32>,
     due: Vec<(Duration, Due)>,
     rng: StdRng,
-    /// So many have handed shards over.
+    /// The number of operator clients started so far, which gives each a unique host name.
     operators: u32,
 }
 
-/// The files of a data folder, by name.
+/// The paths and contents of a data directory's files.
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
-/// What the harness has put off.
-enum Due {
+/// An action that the harness has scheduled.
+enum Due/*=>ScheduledAction*/ {
     Start(usize),
     Unblock(Vec<IpAddr>, Vec<IpAddr>),
     Release(usize),
@@ -74,14 +74,14 @@ enum Due {
     Bounce(usize),
     Unfail(usize),
     Unfill(usize),
-    /// A copy of a disk takes its place.
+    /// Replaces a node's data directory with an earlier copy.
     Restore {
         node: usize,
         copy: Files,
         away: Duration,
         forged: bool,
     },
-    /// A fault strikes `after` an operator has begun to hand shards over.
+    /// Injects `fault` with the delay `after`, once an operator has begun to transfer leadership.
     Strike {
         begun: Arc<AtomicBool>,
         after: Duration,
@@ -91,7 +91,7 @@ enum Due {
 }
 
 impl<'a> Cluster<'a> {
-    /// Makes the nodes, their certificates and disks; they start with the first tick.
+    /// Creates the nodes with their certificates and disks. They start with the first tick.
     pub fn new(plan: &Plan, history: History) -> Result<Cluster<'a>> {
         let mut sim = turmoil::Builder::new()
             .rng_seed(plan.seed)
@@ -155,17 +155,17 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Where clients reach the nodes.
+    /// Returns each node's client address.
     pub fn client_addresses(&self) -> Vec<String> {
         self.servers.clone()
     }
 
-    /// Where the instances run.
+    /// Returns the addresses of the instances' hosts.
     pub fn instance_addresses(&self) -> Vec<IpAddr> {
         self.instances.to_vec()
     }
 
-    /// The storm begins now: the plan's times count from here.
+    /// Starts the fault schedule: the plan's times count from this moment.
     pub fn begin(&mut self) {
         let now = self.sim.elapsed();
         self.due.iter_mut().for_each(|(at, _)| *at += now);
@@ -174,7 +174,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// One tick: removes what has aborted, does what is due (`storm`: faults too), and runs everyone.
+    /// Advances the simulation by one tick and handles nodes that exited. With `storm`, also runs the scheduled actions
+    /// that are due. Returns whether all clients have finished.
     ///
     /// # Errors
     /// A panic in simulated code.
@@ -206,7 +207,7 @@ impl<'a> Cluster<'a> {
         self.later(Duration::ZERO, Due::Fault(fault));
     }
 
-    /// Ends all faults and starts all nodes that have been there.
+    /// Ends all active faults, cancels the scheduled ones, and restarts the nodes that faults have stopped.
     pub fn heal(&mut self) {
         self.note("heal");
         for (_, due) in std::mem::take(&mut self.due) {
@@ -222,7 +223,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether a node has ended by itself too often to be started again.
+    /// Returns whether a node has exited too often to be restarted.
     pub fn is_broken(&self, node: usize) -> bool {
         self.restarts[node] > RESTARTS_MAX
     }
@@ -233,17 +234,17 @@ impl<'a> Cluster<'a> {
         self.history.add_at(at_us, "harness", What::Fault { text: text.to_owned() });
     }
 
-    fn later(&mut self, after: Duration, due: Due) {
+    fn later/*=>schedule*/(&mut self, after: Duration, due: Due) {
         self.due.push((self.sim.elapsed() + after, due));
     }
 
-    fn ended_by_itself(&mut self, node: usize, reason: &str) {
+    fn ended_by_itself/*=>handle_exit*/(&mut self, node: usize, reason: &str) {
         self.note(&format!("{} ended: {reason}", self.controls[node].name));
         self.stop(node);
         self.restarts[node] += 1;
         if reason.contains("is an old copy") {
-            // What an operator does who reads it.
-            self.note(&format!("{} is given an empty folder", self.controls[node].name));
+            // Apply the remedy that the error message gives the operator.
+            self.note(&format!("{} gets an empty data directory", self.controls[node].name));
             self.controls[node].disk.clear(DATA.as_ref());
         }
         if !self.is_broken(node) {
@@ -251,16 +252,16 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The process is gone; what it wrote stays.
+    /// Kills a node's process. Its writes survive, as they would in the page cache.
     fn stop(&mut self, node: usize) {
         self.controls[node].disk.process_gone();
         self.sim.crash(self.addresses[node]);
-        // A task that was dropped may have seen the void disk and aborted once more.
+        // A task that was dropped may have hit the invalidated disk handle and aborted again.
         self.controls[node].take_abort();
         self.down[node] = true;
     }
 
-    fn everyone(&self) -> Vec<IpAddr> {
+    fn everyone/*=>all_hosts*/(&self) -> Vec<IpAddr> {
         self.addresses.iter().copied().chain([self.clients]).chain(self.instances).collect()
     }
 
@@ -269,7 +270,7 @@ impl<'a> Cluster<'a> {
         others.chain(clients.then_some(self.clients)).collect()
     }
 
-    fn carry_out(&mut self, due: Due) {
+    fn carry_out/*=>execute*/(&mut self, due: Due) {
         match due {
             Due::Fault(fault) => self.fault(fault),
             Due::Start(node) if self.down[node] => {
@@ -279,11 +280,11 @@ impl<'a> Cluster<'a> {
             }
             Due::Start(_) => {}
             Due::Unblock(from, to) => {
-                self.note("messages pass again");
+                self.note("network restored");
                 self.network.unblock(&self.sim, &from, &to);
             }
             Due::Release(node) => {
-                self.note(&format!("{} goes on", self.controls[node].name));
+                self.note(&format!("{} resumes", self.controls[node].name));
                 self.network.release(&self.sim, self.addresses[node], &self.everyone());
             }
             Due::ReleaseInstance(instance) => {
@@ -325,7 +326,7 @@ impl<'a> Cluster<'a> {
                     self.later(away, Due::Start(node));
                 }
             }
-            // It ends by itself when it has drained, and is started again.
+            // The node exits once it has drained, and is then restarted.
             Fault::Stop { node } => self.controls[node].stop(),
             Fault::Instance { instance, away } => {
                 self.sim.crash(self.instances[instance]);
@@ -419,9 +420,9 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Lets an operator do something, who asks any of the nodes.
-    fn operate<F: Future<Output = ()> + 'static>(&mut self, what: impl FnOnce(Vec<String>, u64) -> F) {
-        let done = what(self.client_addresses(), self.rng.random());
+    /// Runs an operator's task as a client that may use any node.
+    fn operate<F: Future<Output = ()> + 'static>(&mut self, task: impl FnOnce(Vec<String>, u64) -> F) {
+        let done = task(self.client_addresses(), self.rng.random());
         self.operators += 1;
         self.sim.client(format!("operator-{}", self.operators), async move {
             done.await;
@@ -429,23 +430,23 @@ impl<'a> Cluster<'a> {
         });
     }
 
-    /// Lets an operator hand all shards to a node that a fault then strikes.
+    /// Has an operator transfer all shards to `node`, and injects `fault` during the transfer.
     fn strike_successor(&mut self, node: usize, after: Duration, fault: Fault) {
         let begun = Arc::new(AtomicBool::new(false));
         let mut servers = self.client_addresses();
         servers.remove(node);
         let successor = self.controls[node].name.clone();
         let seed = self.rng.random();
-        let asked = operator::hand_over(servers, successor, seed, begun.clone());
+        let transfer = operator::hand_over(servers, successor, seed, begun.clone());
         self.operators += 1;
         self.sim.client(format!("operator-{}", self.operators), async move {
-            asked.await;
+            transfer.await;
             Ok(())
         });
         self.later(LOOK_AGAIN, Due::Strike { begun, after, fault });
     }
 
-    /// The nodes fall silent at one moment: nobody closes their connections, as a kernel would after a kill.
+    /// Silences the nodes at once. Unlike after a kill, no kernel closes their connections.
     fn lose_power(&mut self, nodes: &[usize], away: Duration) {
         let nodes: Vec<usize> = nodes.iter().copied().filter(|node| !self.down[*node]).collect();
         let dark: Vec<IpAddr> = nodes.iter().map(|node| self.addresses[*node]).collect();
@@ -459,8 +460,9 @@ impl<'a> Cluster<'a> {
         self.later(away, Due::Unblock(dark, everyone));
     }
 
-    /// Power off, one bit flipped in each of some files that hold events or the log, power on.
-    fn rot(&mut self, node: usize, seed: u64, extensions: &[&str], files_max: usize) {
+    /// Stops the node, flips one bit in each of up to `files_max` data files with these extensions, and schedules a
+    /// restart.
+    fn rot/*=>corrupt_files*/(&mut self, node: usize, seed: u64, extensions: &[&str], files_max: usize) {
         if self.down[node] {
             return;
         }
@@ -489,7 +491,7 @@ impl<'a> Cluster<'a> {
         files.filter_map(|(path, _)| Some((path.clone(), disk.contents(&path).ok()?))).collect()
     }
 
-    /// The data folder is as it was when it was copied.
+    /// Replaces the data directory with `copy`. With `forged`, the files that record the node's starts stay current.
     fn restore(&mut self, node: usize, copy: &Files, away: Duration, forged: bool) {
         if !self.down[node] {
             self.stop(node);
@@ -512,7 +514,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Neither side hears the other.
+    /// Blocks messages in both directions between two sets of hosts.
     fn part(&mut self, one: Vec<IpAddr>, other: Vec<IpAddr>, lasts: Duration) {
         self.network.block(&self.sim, &one, &other);
         self.network.block(&self.sim, &other, &one);
@@ -520,7 +522,7 @@ impl<'a> Cluster<'a> {
         self.later(lasts, Due::Unblock(other, one));
     }
 
-    /// Of all messages, or of those from and to one node.
+    /// Sets the maximum latency of all links, or of one node's links.
     fn set_latency(&mut self, node: Option<usize>, up_to: Duration) {
         let everyone = self.everyone();
         let concerned = |ip: &IpAddr| node.is_none_or(|node| *ip == self.addresses[node]);
@@ -532,7 +534,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Whether a file says how often the node has started.
-fn tells_starts(path: &std::path::Path) -> bool {
+/// Returns whether a file records how often the node has started.
+fn tells_starts/*=>records_starts*/(path: &std::path::Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("FORMAT"))
 }

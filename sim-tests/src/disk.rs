@@ -1,10 +1,11 @@
-//! A disk in memory that loses what was not synced.
+//! An in-memory disk that loses unsynced data on power loss.
 //!
-//! Power loss: of each file, any subset of the 512-byte blocks written since its last sync survives; of the
-//! changes to folders that no `sync_dir` covers, a prefix does; of a disk that lies, nothing does. A kill keeps everything: the page cache outlives
-//! the process. Faults (a flipped bit, a disk that lies about sync, is slow, hangs, fails or is full) are set, and contents
-//! read, from outside the simulated host; that is why this is not turmoil's file system. Calls outside of blocking work
-//! are refused.
+//! After a power loss, any subset of the 512-byte blocks written since a file's last sync survives, and so does a
+//! prefix of the directory changes that no `sync_dir` covers. A lying disk, which ignores syncs, loses all of them. A
+//! kill loses nothing, because the page cache outlives the process.
+//!
+//! The harness injects faults (bit flips, and a lying, slow, hung, failing or full disk) and reads contents from
+//! outside the simulated host, which turmoil's file system does not allow. Calls outside blocking work are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,7 +18,7 @@ use rand::rngs::StdRng;
 use weft_host::blocking::refuse_outside;
 use weft_host::{Disk, DiskFile, Open};
 
-/// What a disk writes at once or not at all.
+/// The size of an atomic write, in bytes.
 const BLOCK: usize = 512;
 
 /// A simulated disk. Clones share it.
@@ -30,31 +31,31 @@ pub struct SimDisk {
 struct State {
     inodes: BTreeMap<u64, Inode>,
     names: BTreeMap<PathBuf, Entry>,
-    /// Changes of names that no `sync_dir` covers yet, oldest first.
+    /// Directory changes that no `sync_dir` covers yet, oldest first. Each inner list is atomic.
     unsynced: Vec<Vec<Change>>,
     locks: BTreeMap<PathBuf, u64>,
     next: u64,
-    /// Grows when the process that uses the disk dies; its handles are void from then on.
+    /// Incremented when the process that uses the disk dies, which invalidates its handles.
     boot: u64,
     faults: Faults,
     syncs: u64,
     calls: u32,
 }
 
-/// What is wrong with a disk.
+/// The faults that are active on a disk.
 #[derive(Clone, Debug)]
 pub struct Faults {
-    /// Syncs say yes and do nothing.
+    /// Syncs report success but persist nothing.
     pub lies: bool,
-    /// Work on the disk does not return.
+    /// Disk work blocks until this is cleared.
     pub hangs: bool,
-    /// Each call takes so long.
+    /// The latency added to each call.
     pub slow: Duration,
-    /// Each sync takes so much longer.
+    /// The further latency added to each sync.
     pub slow_sync: Duration,
     /// Writes and syncs fail.
     pub fails: bool,
-    /// Bytes that fit.
+    /// The disk's size in bytes.
     pub capacity: u64,
 }
 
@@ -73,7 +74,7 @@ impl Default for Faults {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Entry {
-    Folder,
+    Folder/*=>Directory*/,
     File(u64),
 }
 
@@ -87,12 +88,12 @@ struct Inode {
     data: Vec<u8>,
     /// Length at the last sync.
     synced_len: u64,
-    /// What each block written since the last sync held before.
+    /// The previous contents of each block written since the last sync.
     before: BTreeMap<usize, [u8; BLOCK]>,
 }
 
 impl Inode {
-    /// Remembers what blocks `from..to` (bytes) hold, before they change.
+    /// Saves the blocks that cover the byte range `from..to`, before they change.
     fn remember(&mut self, from: usize, to: usize) {
         for block in from / BLOCK..to.div_ceil(BLOCK) {
             self.before.entry(block).or_insert_with(|| {
@@ -162,7 +163,7 @@ impl State {
         self.named_inodes().iter().filter_map(|inode| self.inodes.get(inode)).map(|inode| inode.data.len() as u64).sum()
     }
 
-    fn room_for(&self, more: u64) -> io::Result<()> {
+    fn room_for/*=>check_capacity*/(&self, more: u64) -> io::Result<()> {
         // Summing all files is only needed when the disk is small enough to fill.
         if self.faults.capacity < 1 << 30 && self.used() + more > self.faults.capacity {
             return Err(io::ErrorKind::StorageFull.into());
@@ -224,7 +225,7 @@ impl SimDisk {
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// The state, for a call of the node: one from a worker of its runtime ends the run.
+    /// Locks the state for a call by the node. A call outside blocking work fails the run.
     fn call(&self, name: &str) -> MutexGuard<'_, State> {
         refuse_outside(name);
         let mut state = self.state();
@@ -232,29 +233,29 @@ impl SimDisk {
         state
     }
 
-    /// Calls of the node so far.
+    /// Returns the number of calls that the node has made.
     pub(crate) fn calls(&self) -> u32 {
         self.state().calls
     }
 
-    /// The process is gone: its handles are void, its locks are free, what it wrote stays.
+    /// Simulates the death of the process: invalidates its handles and releases its locks, but keeps its writes.
     pub fn process_gone(&self) {
         let mut state = self.state();
         state.boot += 1;
         state.locks.clear();
     }
 
-    /// The power fails: what was not synced survives in part.
+    /// Simulates a power loss: a random part of the unsynced data survives.
     pub fn lose_power(&self, rng: &mut StdRng) {
         self.process_gone();
         let mut state = self.state();
-        // A disk that lies has a cache of its own, and loses the whole of it.
+        // A lying disk has a volatile cache, and loses all of it.
         let lies = state.faults.lies;
         let names_kept = if lies { 0 } else { rng.random_range(0..=state.unsynced.len()) };
         for changes in state.unsynced.split_off(names_kept).into_iter().rev() {
             for Change { path, before } in changes.into_iter().rev() {
                 if before.is_none() {
-                    // A folder that never was takes with it what is in it.
+                    // Undoing a directory's creation also removes its contents.
                     for name in state.below(&path) {
                         state.names.remove(&name);
                     }
@@ -269,18 +270,18 @@ impl SimDisk {
         state.inodes.retain(|inode, _| named.contains(inode));
     }
 
-    /// Changes what is wrong with the disk.
+    /// Changes the active faults.
     pub fn set_faults(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.state().faults);
     }
 
-    /// Makes the disk so small that so many bytes more fit.
-    pub fn leave_room(&self, bytes: u64) {
+    /// Shrinks the disk so that only `bytes` are free.
+    pub fn leave_room/*=>set_free_bytes*/(&self, bytes: u64) {
         let mut state = self.state();
         state.faults.capacity = state.used() + bytes;
     }
 
-    /// What is wrong with the disk.
+    /// Returns the active faults.
     pub fn faults(&self) -> Faults {
         self.state().faults.clone()
     }
@@ -302,11 +303,11 @@ impl SimDisk {
         Ok(state.inodes[&inode].data.clone())
     }
 
-    /// Puts a file there, durable, with the folders above it.
+    /// Durably creates a file and its parent directories.
     pub fn place(&self, path: &Path, data: &[u8]) -> io::Result<()> {
         let mut state = self.state();
-        for folder in path.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()) {
-            state.names.entry(folder.to_owned()).or_insert(Entry::Folder);
+        for dir in path.ancestors().skip(1).filter(|dir| !dir.as_os_str().is_empty()) {
+            state.names.entry(dir.to_owned()).or_insert(Entry::Folder);
         }
         state.next += 1;
         let inode = state.next;
@@ -326,22 +327,22 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Removes all that is below a folder, durably. No process may use it.
-    pub fn clear(&self, folder: &Path) {
+    /// Durably removes a directory and its contents. No process may be using it.
+    pub fn clear(&self, dir: &Path) {
         let mut state = self.state();
-        for name in state.below(folder) {
+        for name in state.below(dir) {
             state.names.remove(&name);
         }
-        // Who may have changed what matters no more.
+        // A later power loss must not restore the removed entries.
         state.unsynced.clear();
     }
 
-    /// File syncs so far.
+    /// Returns the number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.state().syncs
     }
 
-    /// A handle for a process that starts now.
+    /// Returns a handle for a newly started process.
     pub(crate) fn mount(&self) -> Arc<dyn Disk> {
         Arc::new(Mount { boot: self.state().boot, disk: self.clone() })
     }
@@ -403,11 +404,11 @@ impl Disk for Mount {
         state.writable(self.boot)?;
         let mut missing: Vec<&Path> = path
             .ancestors()
-            .filter(|folder| !folder.as_os_str().is_empty() && *folder != Path::new("/"))
-            .filter(|folder| !state.names.contains_key(*folder))
+            .filter(|dir| !dir.as_os_str().is_empty() && *dir != Path::new("/"))
+            .filter(|dir| !state.names.contains_key(*dir))
             .collect();
         missing.reverse();
-        missing.iter().for_each(|folder| state.change(folder, Some(Entry::Folder)));
+        missing.iter().for_each(|dir| state.change(dir, Some(Entry::Folder)));
         Ok(())
     }
 

@@ -1,9 +1,9 @@
-//! Random numbers and wall clock of the whole process, seeded: the one file with unsafe code.
+//! Replaces the process's randomness and wall clock with seeded ones. This is the only file with unsafe code.
 //!
-//! ring, the standard library's hash maps and tokio ask the system for randomness, and rustls asks it for the
-//! time; none of them can be given another source. So the three libc functions they call are defined here. On a
-//! thread that called [`seed`] they answer from the seed and from simulated time; on all others they pass the
-//! call on. `CLOCK_MONOTONIC` stays real: simulated code uses `tokio::time`.
+//! ring, tokio and the standard library's hash maps get randomness from the system, and rustls gets the time from it.
+//! None of them accepts another source, so this file defines the three libc functions that they call. On a thread that
+//! has called [`seed`], these return values derived from the seed and from simulated time. On other threads they
+//! forward the call. `CLOCK_MONOTONIC` stays real, because simulated code uses `tokio::time`.
 
 #![allow(unsafe_code, reason = "libc functions can only be replaced by symbols of the same name")]
 
@@ -16,7 +16,7 @@ pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 
 thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
-    static ASKING_TIME: Cell<bool> = const { Cell::new(false) };
+    static READING_CLOCK: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Makes this thread's randomness and wall clock a function of `seed`, from here on.
@@ -53,14 +53,14 @@ unsafe fn fill(buffer: *mut u8, len: usize) -> bool {
     true
 }
 
-/// Simulated time since 1970, if this thread is seeded and is not asking already.
+/// Returns the simulated time since 1970, or `None` if this thread is not seeded or the call is reentrant.
 fn wall() -> Option<Duration> {
     STATE.try_with(Cell::get).ok().flatten()?;
-    if ASKING_TIME.replace(true) {
+    if READING_CLOCK.replace(true) {
         return None;
     }
     let now = turmoil::since_epoch().unwrap_or(EPOCH);
-    ASKING_TIME.set(false);
+    READING_CLOCK.set(false);
     Some(now)
 }
 
@@ -72,14 +72,14 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, flags: u32) -> i
     if unsafe { fill(buffer, len) } {
         return len as isize;
     }
-    // SAFETY: passed on as it came.
+    // SAFETY: the caller's arguments are forwarded unchanged.
     unsafe { kernel(libc::SYS_getrandom, [buffer as i64, len as i64, i64::from(flags), 0, 0, 0]) as isize }
 }
 
 type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> i32;
 
-/// The C library's own function, behind the one below; `None` in a program that is linked statically. It needs no system call, and
-/// tokio asks for the time several times in each tick of each simulated host.
+/// Returns libc's own `clock_gettime`, or `None` in a statically linked program. It avoids a system call, which matters
+/// because tokio reads the time several times per tick of each simulated host.
 fn clock_of_libc() -> Option<ClockGettime> {
     static FOUND: OnceLock<Option<ClockGettime>> = OnceLock::new();
     *FOUND.get_or_init(|| {
@@ -103,9 +103,9 @@ pub unsafe extern "C" fn clock_gettime(id: libc::clockid_t, out: *mut libc::time
         return 0;
     }
     match clock_of_libc() {
-        // SAFETY: passed on as it came.
+        // SAFETY: the caller's arguments are forwarded unchanged.
         Some(clock) => unsafe { clock(id, out) },
-        // SAFETY: passed on as it came.
+        // SAFETY: the caller's arguments are forwarded unchanged.
         None => unsafe { kernel(libc::SYS_clock_gettime, [i64::from(id), out as i64, 0, 0, 0, 0]) as i32 },
     }
 }
@@ -121,7 +121,7 @@ pub unsafe extern "C" fn syscall(number: i64, a: i64, b: i64, c: i64, d: i64, e:
     if number == libc::SYS_getrandom && unsafe { fill(a as *mut u8, b as usize) } {
         return b;
     }
-    // SAFETY: passed on as it came.
+    // SAFETY: the caller's arguments are forwarded unchanged.
     unsafe { kernel(number, [a, b, c, d, e, f]) }
 }
 
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seeded_thread_repeats_itself_and_an_unseeded_one_does_not() {
+    fn only_seeded_threads_are_deterministic() {
         let seeded = || {
             std::thread::spawn(|| {
                 super::seed(7);

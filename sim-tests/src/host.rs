@@ -1,4 +1,4 @@
-//! `Host` on turmoil: what `weft_node::run` gets in a simulation.
+//! The turmoil implementation of `Host`, which `weft_node::run` gets in a simulation.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,11 +18,11 @@ use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work
 use crate::disk::SimDisk;
 use crate::net::{self, SimListener, SimUdp};
 
-/// How often a task looks whether its hung disk is well again.
+/// How often a blocked task checks whether its hung disk has recovered.
 const HANG_POLL: Duration = Duration::from_millis(10);
 
-/// What the harness holds of a node, beyond its lives.
-pub struct Control {
+/// The harness's handle to a node: its disk and fault settings, which persist across restarts.
+pub struct Control/*=>NodeControl*/ {
     /// The simulated host's name.
     pub name: String,
     /// Its disk.
@@ -31,9 +31,9 @@ pub struct Control {
     pub skew_ms: AtomicI64,
     /// Datagrams lost, per thousand.
     pub loss_per_mille: AtomicU32,
-    /// Datagrams doubled, per thousand.
+    /// Datagrams duplicated, per thousand.
     pub double_per_mille: AtomicU32,
-    /// The feature level of the version that its next process is of.
+    /// The highest feature level that the node supports from its next start.
     pub feature_level: AtomicU32,
     aborted: Mutex<Option<String>>,
     stop: Mutex<CancellationToken>,
@@ -42,7 +42,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// A node that has never run.
+    /// Creates the state of a node that has never run.
     pub fn new(name: &str, seed: u64) -> Arc<Control> {
         Arc::new(Control {
             name: name.to_owned(),
@@ -67,30 +67,30 @@ impl Control {
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner).push(socket);
     }
 
-    /// Closes what the process before has left open. Call it first on the simulated host.
+    /// Closes the sockets that the previous process left open. Call it on the simulated host, before the node starts.
     pub fn close_sockets(&self) {
         let sockets = std::mem::take(&mut *self.sockets.lock().unwrap_or_else(PoisonError::into_inner));
         sockets.iter().for_each(|socket| socket.close());
     }
 
-    /// What tells the process that starts now to stop.
+    /// Returns the shutdown token for a newly started process.
     pub(crate) fn begin(&self) -> CancellationToken {
         let stop = CancellationToken::new();
         *self.stop.lock().unwrap_or_else(PoisonError::into_inner) = stop.clone();
         stop
     }
 
-    /// Tells the process to stop, as SIGTERM does.
+    /// Requests a graceful shutdown, as SIGTERM does.
     pub fn stop(&self) {
         self.stop.lock().unwrap_or_else(PoisonError::into_inner).cancel();
     }
 
-    /// Why the process ended itself, if it did; asked once.
+    /// Returns and clears the reason for the process's abort, if it aborted.
     pub fn take_abort(&self) -> Option<String> {
         self.aborted.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Between an abort and the moment when the harness removes the process, it must do nothing any more.
+    /// Returns whether the process has aborted. It must not send anything until the harness removes it.
     pub(crate) fn is_gone(&self) -> bool {
         self.aborted.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
@@ -106,7 +106,7 @@ impl Control {
         if roll < loss { 0 } else { 1 + u32::from(roll >= 1000 - double) }
     }
 
-    /// How long the disk takes for a piece of work: mostly nothing, now and then long.
+    /// Draws the latency of one piece of disk work: usually zero, occasionally up to 60 ms.
     fn disk_delay(&self) -> Duration {
         let mut rng = self.rng();
         Duration::from_millis(match rng.random_range(0..1000) {
@@ -121,14 +121,14 @@ impl Control {
 /// The payload of the unwinding that ends an aborted process; `resume_unwind` calls no panic hook.
 pub(crate) struct Aborted;
 
-/// One life of a simulated node.
+/// The `Host` of one process of a simulated node.
 pub struct SimHost {
     control: Arc<Control>,
     disk: Arc<dyn Disk>,
 }
 
 impl SimHost {
-    /// The host for a process that starts now.
+    /// Creates the host for a newly started process.
     pub fn new(control: Arc<Control>) -> Arc<SimHost> {
         Arc::new(SimHost { disk: control.disk.mount(), control })
     }
@@ -192,13 +192,13 @@ impl Host for SimHost {
             }
             let delay = control.disk_delay();
             let slow = control.disk.faults().slow;
-            // A part of the wait before the work and the rest after it: a crash may find it done and unanswered.
+            // Wait both before and after the work, so that a crash can find it done but not yet reported.
             tokio::time::sleep(delay / 2 + slow).await;
             let before = control.disk.calls();
             let syncs = control.disk.syncs();
             work();
             let syncing = control.disk.faults().slow_sync * control.disk.syncs().saturating_sub(syncs) as u32;
-            // Each call costs its time, until the disk is well again.
+            // Every further call in the work adds the latency again, until the fault ends.
             for _ in 1..control.disk.calls().wrapping_sub(before) {
                 match control.disk.faults().slow {
                     Duration::ZERO => break,
@@ -221,7 +221,7 @@ impl Host for SimHost {
     }
 }
 
-/// Runs a task; if it aborts the process, it stays where it is until the harness removes the process.
+/// Runs a task. If it aborts the process, the future stays pending until the harness removes the process.
 pub(crate) async fn until_abort<T>(task: impl Future<Output = T>) -> T {
     match AssertUnwindSafe(task).catch_unwind().await {
         Ok(output) => output,
@@ -230,7 +230,7 @@ pub(crate) async fn until_abort<T>(task: impl Future<Output = T>) -> T {
     }
 }
 
-/// `host:port` in turmoil's names.
+/// Resolves `host:port` with turmoil's DNS.
 pub(crate) fn resolve(name: &str) -> io::Result<SocketAddr> {
     if let Ok(at) = name.parse() {
         return Ok(at);
@@ -240,10 +240,10 @@ pub(crate) fn resolve(name: &str) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(turmoil::lookup(host), port))
 }
 
-/// One tick of the simulation. A panic that is a node's abort is no failure: ask the controls.
+/// Advances the simulation by one tick. A panic caused by a node's abort is not an error: `take_abort` reports it.
 ///
 /// # Errors
-/// What turmoil reports, or the text of a panic in simulated code.
+/// turmoil's error, or the text of a panic in simulated code.
 pub fn step(sim: &mut turmoil::Sim<'_>, controls: &[Arc<Control>]) -> Result<bool, String> {
     match std::panic::catch_unwind(AssertUnwindSafe(|| sim.step())) {
         Ok(result) => result.map_err(|error| error.to_string()),

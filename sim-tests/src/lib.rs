@@ -1,7 +1,22 @@
-//! Whole Weft clusters under turmoil: one thread, simulated time, every fault from one seed.
+//! Deterministic simulation of whole Weft clusters under turmoil. Nodes run the production code (`weft_node::run`) on
+//! one thread, in simulated time, and every fault derives from one seed.
 //!
-//! [`run::run`] takes a [`plan::Plan`] through founding, storm, healing and reading; [`promises`] judge the
-//! [`history::History`]. A pause is a host whose messages are all held: turmoil cannot stop a host's own clock.
+//! A [`plan::Plan`] holds the cluster size, the workload options and the fault schedule. [`run::run`] executes it in
+//! four phases:
+//!
+//! 1. Bootstrap: the [`cluster::Cluster`] starts and the workload creates its topic.
+//! 2. Storm: the [`workload`] clients run while faults are injected.
+//! 3. Drain: the faults are healed, and the consumer group catches up.
+//! 4. Read: the final log is read from the shard leaders, and then from each node's disk.
+//!
+//! Clients record every request and result in a [`history::History`]. The checkers in [`guarantees`] examine it
+//! afterwards.
+//!
+//! The same seed must produce the same run. [`entropy`] seeds the thread's randomness and wall clock, so each run needs
+//! a fresh thread, and [`trace`] hashes all traffic so that two runs can be compared. [`host`], [`disk`] and [`net`]
+//! implement `weft_host::Host` for simulated nodes.
+//!
+//! turmoil cannot stop a host's clock, so a pause is simulated by holding all of the host's messages.
 
 pub mod cluster;
 pub mod disk;
@@ -14,7 +29,7 @@ mod node;
 mod ondisk;
 mod operator;
 pub mod plan;
-pub mod promises;
+pub mod promises/*=>guarantees*/;
 pub mod run;
 pub mod trace;
 pub mod workload;

@@ -1,4 +1,4 @@
-//! `weft-sim`: runs seeds, each in a process of its own.
+//! `weft-sim`: runs seeds, each in its own process.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -11,10 +11,11 @@ use clap::{Parser, Subcommand};
 use weft_sim::plan::Plan;
 use weft_sim::run::{Outputs, Verdict, run};
 
-/// A run takes seconds; one that has worked for this long will not end. It says little, so its pipes do not fill.
+/// A run takes seconds, so one that has used this much CPU time is stuck in a loop. Its output is too small to fill the
+/// pipes, which are read only after it exits.
 const WORK_MAX: Duration = Duration::from_secs(120);
-/// A run that has not worked at all for this long waits for what will not come. However loaded the machine is, a run
-/// that can go on gets its turn.
+/// A run that has used no CPU time for this long is deadlocked. Even on a loaded machine, a runnable process is
+/// scheduled sooner.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Clock ticks per second in /proc: the same on every Linux.
 const TICKS_PER_S: f64 = 100.0;
@@ -32,7 +33,7 @@ enum Action {
     Run(RunArgs),
     /// Runs one seed twice, in separate processes, and compares the hashes of their traffic.
     Meta {
-        /// Which.
+        /// The seed to run.
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
@@ -43,13 +44,13 @@ struct RunArgs {
     /// One seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// A range, A..B without B.
+    /// A range of seeds, A..B, excluding B.
     #[arg(long, value_parser = range)]
     seeds: Option<std::ops::Range<u64>>,
-    /// Seeds at a time.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Without faults.
+    /// Injects no faults.
     #[arg(long)]
     calm: bool,
     /// Writes the history of one seed here, as JSON lines.
@@ -79,8 +80,8 @@ fn main() -> Result<ExitCode> {
     }
 }
 
-fn one(seed: u64, args: &RunArgs) -> Result<ExitCode> {
-    eprintln!("seed {seed}: again with `cargo xtask sim --seed {seed}`");
+fn one/*=>run_seed*/(seed: u64, args: &RunArgs) -> Result<ExitCode> {
+    eprintln!("seed {seed}: rerun with `cargo xtask sim --seed {seed}`");
     if let Some(filter) = &args.log {
         let filter = tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
         tracing_subscriber::fmt()
@@ -96,11 +97,11 @@ fn one(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     Ok(code(&verdict))
 }
 
-fn code(verdict: &Verdict) -> ExitCode {
+fn code/*=>exit_code*/(verdict: &Verdict) -> ExitCode {
     if verdict.broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// How long a process has worked: the processor's time, which a loaded machine does not stretch.
+/// Returns the CPU time that a process has used. Unlike wall time, it does not grow with the machine's load.
 fn cpu_time(process: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The command's name, in parentheses, may hold anything; user and system time are fields 14 and 15.
@@ -109,8 +110,8 @@ fn cpu_time(process: u32) -> Option<Duration> {
     Some(Duration::from_secs_f64((ticks(11)? + ticks(12)?) / TICKS_PER_S))
 }
 
-/// Runs one seed in a process of its own; returns whether it passed, and its line of JSON.
-fn child(seed: u64, calm: bool) -> Result<(bool, String)> {
+/// Runs one seed in a child process. Returns whether it passed, and its line of JSON or its error output.
+fn child/*=>run_in_child*/(seed: u64, calm: bool) -> Result<(bool, String)> {
     let mut command = Command::new(std::env::current_exe().context("find this executable")?);
     command.args(["run", "--seed", &seed.to_string()]).stdin(Stdio::null()).stderr(Stdio::piped());
     if calm {
@@ -120,7 +121,7 @@ fn child(seed: u64, calm: bool) -> Result<(bool, String)> {
     let mut worked = Duration::ZERO;
     let mut since = Instant::now();
     while process.try_wait().context("wait for a run")?.is_none() {
-        // It may have ended since it was looked at.
+        // The process may have exited since `try_wait`.
         let now = cpu_time(process.id()).unwrap_or(worked);
         if now > worked {
             (worked, since) = (now, Instant::now());
@@ -128,7 +129,7 @@ fn child(seed: u64, calm: bool) -> Result<(bool, String)> {
         if worked > WORK_MAX || since.elapsed() > IDLE_MAX {
             process.kill().context("end a run")?;
             process.wait().context("end a run")?;
-            return Ok((false, format!("no end after {worked:?} of work: the simulation loops or waits for a lock")));
+            return Ok((false, format!("killed after {worked:?} of CPU time: the simulation loops or is deadlocked")));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -140,7 +141,7 @@ fn child(seed: u64, calm: bool) -> Result<(bool, String)> {
     Ok((output.status.success(), line))
 }
 
-fn many(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
+fn many/*=>run_seeds*/(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
     let started = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let passed = AtomicUsize::new(0);
@@ -159,7 +160,7 @@ fn many(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
                             passed.fetch_add(1, Ordering::Relaxed);
                         }
                         Ok((false, line)) => {
-                            println!("FAILED seed {seed}: again with `cargo xtask sim --seed {seed}`\n{line}");
+                            println!("FAILED seed {seed}: rerun with `cargo xtask sim --seed {seed}`\n{line}");
                             failed.lock().expect("no thread panics").push(seed);
                         }
                         Err(error) => {
@@ -187,6 +188,6 @@ fn meta(seed: u64) -> Result<ExitCode> {
     let first = hash()?;
     let second = hash()?;
     println!("seed {seed}: hash, messages, stored: {first} and {second}");
-    ensure!(first == second, "one seed was two runs: compare two files of --trace");
+    ensure!(first == second, "two runs of one seed differ: compare their --trace files");
     Ok(ExitCode::SUCCESS)
 }

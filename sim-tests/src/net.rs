@@ -18,17 +18,17 @@ use crate::trace;
 
 type Readable = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
-/// A QUIC socket on turmoil's UDP. It loses and doubles datagrams as its host's control says.
+/// A QUIC socket on turmoil's UDP. It drops and duplicates datagrams at the rates set in its `NodeControl`.
 pub(crate) struct SimUdp {
     control: Arc<Control>,
     at: SocketAddr,
     open: Arc<Open>,
 }
 
-/// A bound socket. Its control keeps it too: a kernel closes the sockets of a dead process, whatever of that
-/// process's memory still points to them here.
+/// A bound socket. The node's `NodeControl` also holds it, so that it can be closed after a crash, as a kernel would,
+/// even if leaked state of the dead process still refers to it.
 #[derive(Default)]
-pub(crate) struct Open {
+pub(crate) struct Open/*=>BoundSocket*/ {
     state: Mutex<OpenState>,
 }
 
@@ -89,7 +89,7 @@ impl AsyncUdpSocket for SimUdp {
             trace::sent("udp", &self.control.name, Some(transmit.destination), transmit.contents);
             match socket.try_send_to(transmit.contents, transmit.destination) {
                 Ok(_) => {}
-                // No route or nobody there is packet loss to QUIC, never a dead socket.
+                // To QUIC, a missing route or listener is packet loss, not a socket error.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
                 Err(error) => return Err(error),
             }
@@ -168,7 +168,7 @@ impl Listener for SimListener {
     }
 }
 
-/// Opens a connection from the current host. `control` is that of a node; a client has none.
+/// Opens a connection from the current host. `control` is `None` for a client.
 pub(crate) async fn connect(control: Option<Arc<Control>>, to: SocketAddr) -> io::Result<SimTcp> {
     Ok(SimTcp { control, stream: TcpStream::connect(to).await? })
 }

@@ -1,4 +1,4 @@
-//! Which messages get through: faults add blocks, which may overlap, and take them away again.
+//! Network partitions and pauses. Blocks are counted, so that faults can overlap.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,7 +24,7 @@ impl Network {
         }
     }
 
-    /// Takes away what `block` with the same arguments added.
+    /// Undoes a `block` with the same arguments.
     pub(crate) fn unblock(&mut self, sim: &turmoil::Sim<'_>, from: &[IpAddr], to: &[IpAddr]) {
         for pair in pairs(from, to) {
             let count = self.blocks.entry(pair).or_default();
@@ -35,8 +35,8 @@ impl Network {
         }
     }
 
-    /// Holds all messages from and to `host`; false if the network is not whole, since turmoil cannot combine the
-    /// two.
+    /// Holds all messages from and to `host`. Returns false if a block or another hold is active, because turmoil
+    /// cannot combine them.
     pub(crate) fn hold(&mut self, sim: &turmoil::Sim<'_>, host: IpAddr, others: &[IpAddr]) -> bool {
         if self.blocks.values().any(|count| *count > 0) || !self.held.is_empty() {
             return false;
@@ -48,7 +48,7 @@ impl Network {
         true
     }
 
-    /// Delivers what was held.
+    /// Delivers the held messages of `host`.
     pub(crate) fn release(&mut self, sim: &turmoil::Sim<'_>, host: IpAddr, others: &[IpAddr]) {
         if let Some(at) = self.held.iter().position(|held| *held == host) {
             self.held.remove(at);
@@ -58,7 +58,7 @@ impl Network {
         }
     }
 
-    /// Whether messages are held at the moment: nothing may be blocked then.
+    /// Returns whether a hold is active. Nothing may be blocked during one.
     pub(crate) fn holds(&self) -> bool {
         !self.held.is_empty()
     }

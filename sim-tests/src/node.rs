@@ -1,4 +1,4 @@
-//! A simulated node: what it is started with, and one of its lives.
+//! The configuration, certificates and process of a simulated node.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
@@ -18,25 +18,25 @@ use crate::workload::thrift;
 /// The token of an administrator, in plans whose nodes enforce access.
 pub(crate) const ADMIN_TOKEN: &str =
     "weft_00000000000000ad_5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed";
-/// Where nodes have it.
+/// The path of the administrator's token on each node.
 const ADMIN_TOKEN_FILE: &str = "/tls/admin.token";
-/// Where the first node of a host takes clients, and how far from it the next one does.
+/// The client port of a host's first node, and the distance to the next node's.
 const PORT: u16 = 7400;
 const PORTS: u16 = 10;
-/// How far from its port for clients a node has that for other nodes, and that where it tells its metrics.
+/// The offsets of a node's peer port and admin port from its client port.
 const PEER: u16 = 1;
 pub(crate) const ADMIN: u16 = 3;
 
-/// Nodes whose `run` has returned, with what it said.
-pub(crate) type Ended = Arc<Mutex<Vec<(usize, String)>>>;
+/// The nodes whose `run` has returned, each with the reason.
+pub(crate) type Ended/*=>ExitedNodes*/ = Arc<Mutex<Vec<(usize, String)>>>;
 
-/// Where a node takes clients.
+/// Returns a node's client port.
 pub(crate) fn port(plan: &Plan, node: usize) -> u16 {
     PORT + PORTS * (node - plan.host(node)) as u16
 }
 
-/// One life of a node: runs until it is killed, or tells the harness that it has ended.
-pub(crate) async fn life(node: usize, config: Config, control: Arc<Control>, ended: Ended) -> turmoil::Result {
+/// Runs one process of a node until it is killed. If it exits, reports that to the harness through `ended`.
+pub(crate) async fn life/*=>run_process*/(node: usize, config: Config, control: Arc<Control>, ended: Ended) -> turmoil::Result {
     control.close_sockets();
     let stop = control.begin();
     let mut config = config;

@@ -1,4 +1,4 @@
-//! What the nodes' disks hold at the end: the segment files, read as any program would.
+//! Reads the nodes' segment files at the end of a run, without using the storage crate.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,13 +15,13 @@ use crate::entropy::EPOCH;
 use crate::history::{History, What};
 use crate::plan::Plan;
 
-/// How far log time may be ahead: the tolerance of clocks that differ (`link.clock_tolerance`).
-const CLOCKS_APART: Duration = Duration::from_secs(60);
+/// How far log time may be ahead: the tolerated clock skew (`link.clock_tolerance`).
+const CLOCKS_APART/*=>CLOCK_TOLERANCE*/: Duration = Duration::from_secs(60);
 
-/// The id of the workload's topic: the first that is made.
+/// The ID of the workload's topic, which is the first to be created.
 const EVENTS: u32 = 1;
 
-/// A segment file's place in a data folder: `shard-S/rREPLICA/tTOPIC-pINDEX/BASE[.vVERSION].seg`.
+/// The parts of a segment file's path: `shard-S/rREPLICA/tTOPIC-pINDEX/BASE[.vVERSION].seg`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
     topic: u32,
@@ -31,12 +31,11 @@ struct Segment {
     base: u64,
 }
 
-/// Writes the events on every node's disk into the history, save those of a node whose disk has rotted and is not
-/// healed.
+/// Records the events on every node's disk in the history. Skips a node whose disk was corrupted, unless the plan
+/// requires its repair.
 ///
 /// # Errors
-/// A segment that is damaged although nothing was done to its disk; a batch stamped in the future although a majority
-/// of clocks is good.
+/// A segment is corrupt, or a batch has a future log time although most clocks are correct.
 pub(crate) fn read(plan: &Plan, cluster: &Cluster<'_>, history: &History) -> Result<()> {
     let now = EPOCH + cluster.sim.elapsed();
     let latest = plan.clocks_can_be_told().then(|| (now + CLOCKS_APART).as_millis() as i64);
@@ -51,13 +50,13 @@ pub(crate) fn read(plan: &Plan, cluster: &Cluster<'_>, history: &History) -> Res
 fn read_node(node: &str, disk: &SimDisk, latest: Option<i64>, history: &History) -> Result<()> {
     let mut partitions: BTreeMap<(u32, u32), Vec<(Segment, std::path::PathBuf)>> = BTreeMap::new();
     for (path, _) in disk.files() {
-        // Others hold what was parked.
+        // Other topics hold dead letters.
         if let Some(segment) = place(&path).filter(|segment| segment.topic == EVENTS) {
             partitions.entry((segment.topic, segment.partition)).or_default().push((segment, path));
         }
     }
     for ((_, partition), mut files) in partitions {
-        // A replica that came back under a new id, and a file that was fetched again, replace the older ones.
+        // A replica with a newer ID, and a newer version of a file, replace the older ones.
         let newest = files.iter().map(|(segment, _)| segment.replica).max();
         files.retain(|(segment, _)| Some(segment.replica) == newest);
         files.sort_by_key(|(segment, _)| (segment.base, std::cmp::Reverse(segment.version)));
@@ -103,7 +102,7 @@ fn batches(data: Vec<u8>) -> Result<Vec<Batch>> {
     Ok(found)
 }
 
-fn place(path: &Path) -> Option<Segment> {
+fn place/*=>parse_segment_path*/(path: &Path) -> Option<Segment> {
     let mut parts = path.strip_prefix(DATA).ok()?.iter().map(|part| part.to_str());
     parts.next()??.strip_prefix("shard-")?;
     let replica = parts.next()??.strip_prefix('r')?.parse().ok()?;
@@ -124,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_files_name_is_read() {
+    fn parses_segment_paths() {
         let path = Path::new("/data/shard-3/r17/t1-p2/00000000000000000042.v2.seg");
         let expected = Segment { topic: 1, partition: 2, replica: 17, version: 2, base: 42 };
         assert_eq!(place(path), Some(expected));

@@ -1,5 +1,5 @@
-//! Operators: one hands all shards to one node, so that a fault can strike that node meanwhile; others drain nodes, and end
-//! upgrades.
+//! Simulated operators. They transfer all shards to one node so that a fault can hit it meanwhile, drain nodes, and
+//! finalize upgrades.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,10 +9,10 @@ use weft_sdk::{Client, Connector, Error};
 
 use crate::history::{History, What};
 
-/// How long the operator waits for answers.
+/// The operator's request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks at a node that is drained.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How often the operator polls a draining node.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(100);
 
 async fn connect(servers: Vec<String>, seed: u64) -> Result<Client, Error> {
     let connector =
@@ -29,34 +29,34 @@ async fn connect(servers: Vec<String>, seed: u64) -> Result<Client, Error> {
         .await
 }
 
-/// Hands all shards to the node called `successor`, all at once. `begun` is set as it asks for that; what comes of it shows in
-/// the history of the others.
-pub(crate) async fn hand_over(servers: Vec<String>, successor: String, seed: u64, begun: Arc<AtomicBool>) {
+/// Transfers all shards to the node `successor` concurrently. Sets `begun` just before it sends the requests. The
+/// result shows only in the other clients' history.
+pub(crate) async fn hand_over/*=>transfer_all_shards*/(servers: Vec<String>, successor: String, seed: u64, begun: Arc<AtomicBool>) {
     if let Err(error) = ask(servers, &successor, seed, &begun).await {
         tracing::info!(%error, successor, "nothing was handed over");
     }
 }
 
-async fn ask(servers: Vec<String>, successor: &str, seed: u64, begun: &AtomicBool) -> Result<(), Error> {
+async fn ask/*=>request_transfers*/(servers: Vec<String>, successor: &str, seed: u64, begun: &AtomicBool) -> Result<(), Error> {
     let client = connect(servers, seed).await?;
     let shards = client.cluster().shards().await?;
     begun.store(true, Ordering::Release);
     let cluster = client.cluster();
-    let asked = shards.iter().map(|row| cluster.transfer(row.shard, successor));
-    let taken = futures::future::join_all(asked).await.into_iter().filter(Result::is_ok).count();
+    let transfers = shards.iter().map(|row| cluster.transfer(row.shard, successor));
+    let taken = futures::future::join_all(transfers).await.into_iter().filter(Result::is_ok).count();
     tracing::info!(taken, successor, "shards were handed over");
     Ok(())
 }
 
-/// Drains a node and notes in the history when it holds nothing any more.
+/// Drains a node, and records in the history when the drain is complete.
 pub(crate) async fn drain(servers: Vec<String>, node: String, seed: u64, history: History) {
     while !matches!(is_drained(servers.clone(), &node, seed).await, Ok(true)) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    history.add("operator", What::Fault { text: format!("{node} holds nothing any more") });
+    history.add("operator", What::Fault { text: format!("{node} is drained") });
 }
 
-/// Says again that the node is to be drained: the first time may have been in vain.
+/// Requests the drain and waits for it. Each attempt repeats the request, because an earlier one may have failed.
 async fn is_drained(servers: Vec<String>, node: &str, seed: u64) -> Result<bool, Error> {
     let client = connect(servers, seed).await?;
     client.cluster().drain(node).await?;
@@ -70,10 +70,10 @@ async fn is_drained(servers: Vec<String>, node: &str, seed: u64) -> Result<bool,
     }
 }
 
-/// Ends an upgrade and notes the cluster's feature level, or why not.
+/// Finalizes an upgrade, and records the cluster's feature level or the error.
 pub(crate) async fn finalize(servers: Vec<String>, seed: u64, history: History) {
-    let told = async { connect(servers, seed).await?.cluster().finalize_upgrade().await };
-    let text = match told.await {
+    let finalized = async { connect(servers, seed).await?.cluster().finalize_upgrade().await };
+    let text = match finalized.await {
         Ok(level) => format!("the cluster runs at feature level {level}"),
         Err(error) => format!("not finalized: {error}"),
     };

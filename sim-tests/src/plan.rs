@@ -1,4 +1,4 @@
-//! What a seed stands for: the size of the cluster and every fault, with its time.
+//! The plan of a run: the cluster size, the workload options and the fault schedule, all derived from a seed.
 
 use std::time::Duration;
 
@@ -6,68 +6,68 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use weft_cluster::registry::limits::FEATURE_LEVEL;
 
-/// How long faults go on, at least.
+/// The minimum duration of the fault phase.
 const STORM: Duration = Duration::from_secs(15);
 
-/// No node is replaced in a usual run.
+/// Long enough that no node is replaced in a normal run.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-/// As the nodes have it by default.
+/// The default of `thrift.call_timeout`.
 const THRIFT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A whole run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// All randomness comes from it.
+    /// The source of all randomness.
     pub seed: u64,
-    /// 3 to 7, and edge nodes.
+    /// The total number of nodes, including edge nodes. Random plans have 3 to 7.
     pub nodes: usize,
-    /// So many of them, the last ones, are no founders: they start when a fault lets them join.
+    /// The last `late` nodes do not bootstrap the cluster. They start with a `Fault::Join`.
     pub late: usize,
-    /// So many of these are edge nodes.
+    /// The last `edges` nodes are edge nodes.
     pub edges: usize,
-    /// So many of these, the last ones, run on the host of the node before them, and start when that does: turmoil's work grows with the
-    /// cube of its hosts. No fault names them.
+    /// The last `guests` nodes run on the host of the preceding node and start with it, because turmoil's work grows
+    /// with the cube of its hosts. Faults must not target them.
     pub guests: usize,
     /// Shards of the cluster.
     pub shards: u32,
     /// Partitions of the workload's topic.
     pub partitions: u32,
-    /// When (after the cluster is up), what.
+    /// Each fault with its start time, counted from when the cluster is up.
     pub faults: Vec<(Duration, Fault)>,
-    /// How long the workload goes on after the cluster is up.
+    /// How long the workload runs after the cluster is up.
     pub storm: Duration,
-    /// Syncs of all disks say yes and do nothing, from the storm's begin on.
+    /// Once the storm begins, syncs on all disks report success but persist nothing.
     pub disks_lie: bool,
-    /// The consumers' habits.
+    /// The behaviour of the group's consumers.
     pub group: Habits,
     /// Both instances of the service have the first node as their home.
     pub one_home: bool,
-    /// Segments are scrubbed every 2 s, and a disk that has rotted must be whole again at the end.
+    /// Segments are scrubbed every 2 s, and a corrupted disk must be repaired by the end.
     pub heals: bool,
-    /// Producers with a session.
+    /// The number of idempotent producers.
     pub producers: u64,
-    /// The nodes' gauges of queues are written down.
+    /// Records the nodes' queue gauges in the history.
     pub gauges: bool,
-    /// The feature level of the version that all nodes begin with.
+    /// The highest feature level that the nodes support at the start.
     pub feature_level: u32,
-    /// The topic knows the ids of its events, and publishers wait until the group has handled theirs.
+    /// The topic deduplicates by event ID, and some publishers wait until the group has handled their events.
     pub work: bool,
-    /// The group has a filter and a limit for deliveries, and its events come from `workload::picky` alone.
-    pub picky: bool,
-    /// Thrift clients call a service, too.
+    /// The group has a filter and a delivery limit, and `workload::selective` replaces the plain publisher.
+    pub picky/*=>selective*/: bool,
+    /// Adds Thrift clients and instances.
     pub thrift: bool,
-    /// How long their calls may take.
+    /// The value of `thrift.call_timeout`.
     pub thrift_timeout: Duration,
     /// The port of each node's Kafka listener. `None` disables the listener.
     pub kafka_port: Option<u16>,
-    /// A node that is away for longer is replaced.
+    /// A node that is down for longer than this is replaced.
     pub forget_after: Duration,
     /// Number of clients that call the owned counter service. With 0 the service does not exist.
     pub counter_callers: usize,
-    /// Nodes enforce access: clients show the token of an administrator.
-    pub guarded: bool,
-    /// Proposals of a shard that are under way at a time.
+    /// Nodes enforce access control, and clients authenticate with an administrator's token.
+    pub guarded/*=>enforces_access*/: bool,
+    /// The maximum number of proposals in flight per shard.
     pub in_flight_max: usize,
     /// Overrides `raft.accept_timeout`.
     pub accept_timeout: Option<Duration>,
@@ -75,18 +75,18 @@ pub struct Plan {
 
 /// How consumers of the group behave while the storm lasts.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
-    /// Short, mostly, so that what a consumer forgets comes again within the run.
+pub struct Habits/*=>ConsumerBehaviour*/ {
+    /// Usually short, so that ignored events are redelivered within the run.
     pub ack_deadline: Duration,
-    /// Of a thousand deliveries, so many make their consumer leave, and join again.
+    /// Deliveries per thousand after which the consumer leaves and rejoins.
     pub leaves_per_mille: u32,
-    /// And so many are forgotten: neither acked nor nacked.
+    /// Deliveries per thousand that are ignored: neither acked nor nacked.
     pub forgets_per_mille: u32,
-    /// And so many are nacked.
+    /// Deliveries per thousand that are nacked.
     pub nacks_per_mille: u32,
-    /// And so many are given up.
+    /// Deliveries per thousand that are dead-lettered.
     pub parks_per_mille: u32,
-    /// The first consumers do not read what is delivered to them: so many.
+    /// The number of consumers that never read their deliveries.
     pub slow: usize,
 }
 
@@ -103,66 +103,67 @@ impl Default for Habits {
     }
 }
 
-/// Something that goes wrong. Nodes are numbered from 0.
+/// A fault or an operator action. Nodes are numbered from 0, and `away` is the downtime.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
     /// The power of some nodes fails at one moment; they come back after `away`.
     PowerLoss { nodes: Vec<usize>, away: Duration },
     /// A process is killed; the page cache survives.
     Kill { node: usize, away: Duration },
-    /// A process is told to stop, drains, and is started again.
+    /// A process shuts down gracefully and is restarted.
     Stop { node: usize },
-    /// An instance of the service that is called dies, and comes back.
+    /// An instance of the called service crashes, and restarts after `away`.
     Instance { instance: usize, away: Duration },
     /// All messages from and to an instance are held and delivered at the end.
     InstancePause { instance: usize, lasts: Duration },
-    /// All messages from and to a node are held and delivered at the end, as if it had stood still.
+    /// All messages from and to a node are held and delivered at the end, as if the node had been paused.
     Pause { node: usize, lasts: Duration },
-    /// Nodes on one side do not hear those of the other. With `clients`, they are on the other side.
+    /// Separates the nodes in `side` from the others. With `clients`, it also separates them from the clients.
     Partition { side: Vec<usize>, clients: bool, lasts: Duration },
-    /// Two nodes do not hear each other; all others hear both.
+    /// Two nodes cannot reach each other, but all others reach both.
     Cut { nodes: [usize; 2], lasts: Duration },
-    /// What `from` sends to the other nodes is lost; it hears them.
+    /// Messages from `from` to the other nodes are lost. The opposite direction works.
     OneWay { from: usize, lasts: Duration },
-    /// Every node loses, and doubles, some datagrams.
+    /// Every node drops and duplicates some datagrams.
     Loss { lost_per_mille: u32, doubled_per_mille: u32, lasts: Duration },
     /// Messages take up to this long.
     Delay { up_to: Duration, lasts: Duration },
     /// One bit of a file of the journal or of a segment flips, while the process is down.
     BitFlip { node: usize, seed: u64 },
     /// One bit of each segment file flips, while the process is down.
-    RottenSegments { node: usize, seed: u64 },
+    RottenSegments/*=>CorruptSegments*/ { node: usize, seed: u64 },
     /// Writes and syncs of a disk fail: EIO.
     FailingDisk { node: usize, lasts: Duration },
-    /// A disk has room for so many bytes more: ENOSPC.
-    FullDisk { node: usize, room: u64, lasts: Duration },
-    /// A node that is no founder starts for the first time.
+    /// A disk has only `free_bytes` left, and then returns ENOSPC.
+    FullDisk { node: usize, room/*=>free_bytes*/: u64, lasts: Duration },
+    /// A late node starts for the first time.
     Join { node: usize },
-    /// Work on a disk does not return.
+    /// Disk work blocks.
     HungDisk { node: usize, lasts: Duration },
-    /// Each call to a disk takes so long.
+    /// Each disk call takes `by`.
     SlowDisk { node: usize, by: Duration, lasts: Duration },
-    /// Each sync of a disk takes so long, while the page cache takes writes at once.
+    /// Each sync takes `by`, while writes to the page cache are not delayed.
     SlowSyncs { node: usize, by: Duration, lasts: Duration },
     /// Messages from and to a node take up to this long.
     SlowLinks { node: usize, up_to: Duration, lasts: Duration },
-    /// A node's disk is copied, and `later` the copy takes the disk's place, while the process is down for `away`. With
-    /// `forged` the copy keeps the newest number of starts, so that nobody can tell.
+    /// A node's disk is copied. After `later`, the copy replaces the disk while the process is down for `away`. With
+    /// `forged`, the copy keeps the current start count, so that peers cannot detect it.
     OldDisk { node: usize, later: Duration, away: Duration, forged: bool },
-    /// All shards are handed to a node. `after` that began the node is killed, or, `paused`, stands still, for `away`.
+    /// All shards are transferred to a node. At `after` into the transfer, the node is killed (or, with `paused`,
+    /// paused) for `away`.
     DeadSuccessor { node: usize, after: Duration, paused: bool, away: Duration },
-    /// An operator has all that a node holds move to the others. It is noted when the node holds nothing any more.
+    /// An operator drains a node. The history records when the drain is complete.
     Drain { node: usize },
-    /// A node is stopped and started as a version that knows this feature level.
+    /// A node is restarted as a version that supports this feature level.
     Version { node: usize, feature_level: u32 },
-    /// An operator ends an upgrade; what he is told is noted.
+    /// An operator finalizes an upgrade. The history records the result.
     Finalize,
     /// A node's wall clock jumps.
     Clock { node: usize, by_ms: i64 },
 }
 
 impl Fault {
-    /// How long the network must be left alone after it begins.
+    /// Returns the fault's duration, which spaces it from the next fault.
     pub fn lasts(&self) -> Duration {
         match self {
             Fault::PowerLoss { away, .. }
@@ -199,7 +200,7 @@ impl Fault {
 pub const YEAR_MS: i64 = 365 * 24 * 3600 * 1000;
 
 impl Plan {
-    /// The run of a seed.
+    /// Derives a plan with random faults from a seed.
     pub fn of(seed: u64) -> Plan {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5EED);
         let nodes = [3, 3, 3, 4, 5, 5, 7][rng.random_range(0..if seed % 5 == 4 { 7 } else { 3 })];
@@ -232,7 +233,7 @@ impl Plan {
             accept_timeout: None,
         };
         plan.draw_faults(&mut rng);
-        // Random numbers of their own, so that the other seeds stay what they were.
+        // Each of these has its own generator, so that adding one does not change the other faults of a seed.
         if seed % 4 == 3 {
             plan.draw_disk_faults(&mut StdRng::seed_from_u64(seed ^ 0xD15C));
         }
@@ -245,7 +246,7 @@ impl Plan {
         if seed % 8 == 6 {
             plan.draw_dead_successors(&mut StdRng::seed_from_u64(seed ^ 0x4E12));
         }
-        // The window for ids is one of time, and a year takes all of it away.
+        // The deduplication window is a time span, so a clock jump of a year would empty it.
         plan.work = seed % 8 == 2 && !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Clock { .. }));
         plan.counter_callers = if seed % 5 == 2 { 3 } else { 0 };
         plan.thrift = seed.is_multiple_of(4);
@@ -287,28 +288,28 @@ impl Plan {
         }
     }
 
-    /// The node on whose host a node runs.
+    /// Returns the index of the host on which a node runs.
     pub(crate) fn host(&self, node: usize) -> usize {
         node.min(self.nodes - self.guests - 1)
     }
 
     fn draw_faults(&mut self, rng: &mut StdRng) {
         let mut at = Duration::from_millis(rng.random_range(500..2_000));
-        // A node whose disk has rotted counts as lost: only one, and no more power losses of others' disks matter
-        // to it, since theirs survive.
-        let mut rotted = false;
+        // A node with a corrupted disk counts as lost, so a run corrupts at most one. Power losses need no such limit,
+        // because synced data survives them.
+        let mut corrupted = false;
         while at < STORM {
-            let fault = self.draw(rng, &mut rotted);
+            let fault = self.draw(rng, &mut corrupted);
             let next = fault.lasts();
             self.faults.push((at, fault));
-            // Mostly one after the other, now and then a second one into the first.
+            // Faults are usually sequential, but one in four is overlapped by the next.
             at += if rng.random_bool(0.25) { next / 3 } else { next };
             at += Duration::from_millis(rng.random_range(100..2_500));
         }
         self.storm = self.storm.max(at);
     }
 
-    /// A disk that fails or fills, into whatever else happens.
+    /// Adds failing or full disks, which may overlap other faults.
     fn draw_disk_faults(&mut self, rng: &mut StdRng) {
         for _ in 0..rng.random_range(1..3) {
             let node = rng.random_range(0..self.nodes);
@@ -316,7 +317,7 @@ impl Plan {
             let lasts = Duration::from_millis(rng.random_range(300..5_000));
             let fault = match rng.random_range(0..3) {
                 0 => Fault::FailingDisk { node, lasts },
-                // Below the watermark, with room for what is under way.
+                // Below the watermark, but with space for the writes in flight.
                 1 => Fault::FullDisk { node, room: rng.random_range(256 << 10..1 << 20), lasts },
                 _ => Fault::FullDisk { node, room: rng.random_range(0..64 << 10), lasts },
             };
@@ -325,15 +326,15 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
-    /// A node comes back with an earlier state of its disk, and has started anew in between. It is the one whose disk rots, if
-    /// one does: with two lost disks some shards may have lost their majority.
+    /// Adds a node that restarts once and is later restored from an earlier copy of its disk. If a disk is corrupted in
+    /// this run, it is the same node: with two lost disks, some shards could lose their majority.
     fn draw_old_disk(&mut self, rng: &mut StdRng) {
-        let rotted = self.faults.iter().find_map(|(_, fault)| match fault {
+        let corrupted = self.faults.iter().find_map(|(_, fault)| match fault {
             Fault::BitFlip { node, .. } => Some(*node),
             _ => None,
         });
         let drawn = rng.random_range(0..self.nodes);
-        let node = rotted.unwrap_or(drawn);
+        let node = corrupted.unwrap_or(drawn);
         let at = Duration::from_millis(rng.random_range(500..5_000));
         let later = Duration::from_millis(rng.random_range(4_000..8_000));
         let away = Duration::from_millis(rng.random_range(100..1_000));
@@ -344,7 +345,7 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
-    /// A disk that takes long for each call, into whatever else happens.
+    /// Adds a slow disk, which may overlap other faults.
     fn draw_slow_disk(&mut self, rng: &mut StdRng) {
         let node = rng.random_range(0..self.nodes);
         let at = Duration::from_millis(rng.random_range(500..10_000));
@@ -354,12 +355,12 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
-    /// Nodes that die, or stand still, as they take shards over.
+    /// Adds nodes that are killed or paused while shards are transferred to them.
     fn draw_dead_successors(&mut self, rng: &mut StdRng) {
         for _ in 0..rng.random_range(1..4) {
             let node = rng.random_range(0..self.nodes);
             let at = Duration::from_millis(rng.random_range(500..14_000));
-            // From the first question to the successor's first epoch.
+            // Covers the time from the transfer request to the successor's first epoch.
             let after = Duration::from_millis(rng.random_range(0..80));
             let away = Duration::from_millis(rng.random_range(100..4_000));
             self.faults.push((at, Fault::DeadSuccessor { node, after, paused: rng.random_bool(0.5), away }));
@@ -367,7 +368,7 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
-    /// Instances that die, into whatever else happens.
+    /// Adds instance crashes, which may overlap other faults.
     fn draw_instance_faults(&mut self, rng: &mut StdRng) {
         for _ in 0..rng.random_range(1..4) {
             let at = Duration::from_millis(rng.random_range(500..14_000));
@@ -377,7 +378,7 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
-    fn draw(&self, rng: &mut StdRng, rotted: &mut bool) -> Fault {
+    fn draw(&self, rng: &mut StdRng, corrupted: &mut bool) -> Fault {
         let node = rng.random_range(0..self.nodes);
         let ms = |rng: &mut StdRng, from, to| Duration::from_millis(rng.random_range(from..to));
         match rng.random_range(0..20) {
@@ -397,8 +398,8 @@ impl Plan {
                 lasts: ms(rng, 500, 4_000),
             },
             16 => Fault::Delay { up_to: ms(rng, 20, 300), lasts: ms(rng, 500, 4_000) },
-            17 if !*rotted => {
-                *rotted = true;
+            17 if !*corrupted => {
+                *corrupted = true;
                 Fault::BitFlip { node, seed: rng.random() }
             }
             18 => Fault::HungDisk { node, lasts: ms(rng, 300, 5_000) },
@@ -412,8 +413,8 @@ impl Plan {
         (0..count).map(|_| nodes.remove(rng.random_range(0..nodes.len()))).collect()
     }
 
-    /// Whether at most one node's clock jumps: then the median of any three is good.
-    pub fn clocks_can_be_told(&self) -> bool {
+    /// Returns whether at most one node's clock jumps, so that the median of any three clocks is correct.
+    pub fn clocks_can_be_told/*=>has_reliable_median_clock*/(&self) -> bool {
         let jumped = self.faults.iter().filter_map(|(_, fault)| match fault {
             Fault::Clock { node, .. } => Some(*node),
             _ => None,
@@ -421,13 +422,13 @@ impl Plan {
         jumped.collect::<std::collections::BTreeSet<_>>().len() <= 1
     }
 
-    /// Nodes that found the cluster.
-    pub fn founders(&self) -> usize {
+    /// Returns the number of nodes that bootstrap the cluster.
+    pub fn founders/*=>bootstrap_nodes*/(&self) -> usize {
         self.nodes - self.late
     }
 
-    /// Whether a node's disk has rotted in this run: it may end fenced.
-    pub fn rots(&self, node: usize) -> bool {
+    /// Returns whether the plan corrupts a node's disk. Its replicas may then end up fenced.
+    pub fn rots/*=>corrupts*/(&self, node: usize) -> bool {
         let rot = |fault: &Fault| match fault {
             Fault::BitFlip { node: hit, .. } | Fault::RottenSegments { node: hit, .. } => *hit == node,
             _ => false,

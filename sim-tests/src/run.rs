@@ -1,4 +1,4 @@
-//! One run: a plan, from the founding of the cluster to the verdict.
+//! Executes a plan, from bootstrapping the cluster to checking the guarantees.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,21 +12,22 @@ use crate::plan::Plan;
 use crate::workload::{self, Phase, Shared};
 use crate::{entropy, promises, trace};
 
-/// Simulated time that the founding may take.
-const FOUND_MAX: Duration = Duration::from_secs(60);
-/// Simulated time that it may take after the storm until everything is delivered and read.
+/// The simulated time allowed for bootstrapping.
+const FOUND_MAX/*=>BOOTSTRAP_MAX*/: Duration = Duration::from_secs(60);
+/// The simulated time allowed after the storm for delivering and reading all events.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
-/// The cluster stays as it is for this long before the disks are compared.
+/// How long the cluster idles before the disks are compared.
 const REST: Duration = Duration::from_secs(4);
-/// Or for this long: a scrub finds what has rotted, and the replica is filled again from the others, one by one.
+/// The idle time if the plan requires repairs: a scrub must find the corruption, and the replicas are rebuilt one by
+/// one.
 const HEAL: Duration = Duration::from_secs(40);
 
-/// Broken promises that a verdict lists.
+/// The maximum number of violations that a report lists.
 const BROKEN_SHOWN_MAX: usize = 40;
 
-/// What a run has shown.
+/// The result of a run.
 #[derive(Debug, Serialize)]
-pub struct Verdict {
+pub struct Verdict/*=>RunReport*/ {
     /// The seed.
     pub seed: u64,
     /// Hash of all traffic, in hex.
@@ -35,20 +36,20 @@ pub struct Verdict {
     pub messages: u64,
     /// Events stored.
     pub stored: usize,
-    /// Faults and ends of processes.
+    /// The number of fault entries in the history, including process exits.
     pub faults: usize,
     /// Simulated seconds.
     pub simulated_s: f64,
-    /// Seconds that it took.
+    /// Wall-clock seconds.
     pub seconds: f64,
-    /// What broke a promise, or kept the run from its end.
+    /// The violations of guarantees, or the reason why the run did not finish.
     pub broken: Vec<String>,
-    /// All that happened.
+    /// The full history.
     #[serde(skip)]
     pub history: Vec<Entry>,
 }
 
-/// Where a run leaves what it saw.
+/// The optional output files of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outputs {
     /// The history, as JSON lines.
@@ -60,7 +61,7 @@ pub struct Outputs {
 /// Runs a plan on this thread, which must not have run another.
 ///
 /// # Errors
-/// Files that cannot be written; what breaks a promise is in the verdict.
+/// An output file cannot be written. Violations are not errors: the report lists them.
 pub fn run(plan: &Plan, outputs: &Outputs) -> Result<Verdict> {
     let started = Instant::now();
     entropy::seed(plan.seed);
@@ -73,7 +74,7 @@ pub fn run(plan: &Plan, outputs: &Outputs) -> Result<Verdict> {
     let entries = history.entries();
     let mut broken = promises::check(&entries);
     if let Err(error) = outcome {
-        // An unfinished run has no final log, so the promises say little: the reason comes first.
+        // An unfinished run has no final log, so the checkers' findings would only obscure the cause.
         broken = vec![format!("{error:#}")];
     }
     if let Some(path) = &outputs.history {
@@ -94,7 +95,7 @@ pub fn run(plan: &Plan, outputs: &Outputs) -> Result<Verdict> {
     })
 }
 
-/// One fault shows in many places: the first few and a count say enough, and fit a pipe.
+/// Truncates the violations. One bug causes many, and the output must fit into a pipe's buffer.
 fn shortened(mut broken: Vec<String>) -> Vec<String> {
     if broken.len() > BROKEN_SHOWN_MAX {
         let more = broken.len() - BROKEN_SHOWN_MAX;
@@ -104,7 +105,7 @@ fn shortened(mut broken: Vec<String>) -> Vec<String> {
     broken
 }
 
-fn weather(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<()> {
+fn weather/*=>run_phases*/(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<()> {
     let shared = Shared::new(plan, cluster.client_addresses(), cluster.instance_addresses(), history.clone());
     let clients = shared.clone();
     let partitions = plan.partitions;
@@ -123,12 +124,12 @@ fn weather(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<
         }
     });
     until(cluster, &shared, Phase::Done, DRAIN_MAX, true)?;
-    // What is committed reaches the replicas that lag, and their segments.
+    // Let committed entries reach the lagging replicas and their segments.
     for_a_while(cluster, if plan.heals { HEAL } else { REST }, true)?;
     crate::ondisk::read(plan, cluster, history)
 }
 
-fn until(cluster: &mut Cluster<'_>, shared: &Shared, phase: Phase, timeout: Duration, storm: bool) -> Result<()> {
+fn until/*=>run_until_phase*/(cluster: &mut Cluster<'_>, shared: &Shared, phase: Phase, timeout: Duration, storm: bool) -> Result<()> {
     let deadline = cluster.sim.elapsed() + timeout;
     while *shared.phase.borrow() < phase {
         cluster.tick(storm)?;
@@ -139,7 +140,7 @@ fn until(cluster: &mut Cluster<'_>, shared: &Shared, phase: Phase, timeout: Dura
     Ok(())
 }
 
-fn for_a_while(cluster: &mut Cluster<'_>, time: Duration, storm: bool) -> Result<()> {
+fn for_a_while/*=>run_for*/(cluster: &mut Cluster<'_>, time: Duration, storm: bool) -> Result<()> {
     let end = cluster.sim.elapsed() + time;
     while cluster.sim.elapsed() < end {
         cluster.tick(storm)?;

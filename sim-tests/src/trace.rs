@@ -1,4 +1,4 @@
-//! A hash of all traffic: two runs of one seed are the same run if theirs are the same.
+//! A hash of all traffic, which detects nondeterminism: two runs of one seed must have the same hash.
 
 use std::cell::RefCell;
 use std::io::Write;
@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 
 use xxhash_rust::xxh3::Xxh3;
 
-/// What has been sent so far on this thread.
+/// Totals of the messages sent on this thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Datagrams and TCP writes.
     pub messages: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Over time, sender, receiver and content of each.
+    /// A hash over each message's time, sender and content.
     pub hash: u64,
 }
 
@@ -28,15 +28,15 @@ thread_local! {
     static TRACE: RefCell<Trace> = const { RefCell::new(Trace { messages: 0, bytes: 0, hash: Xxh3::new(), dump: None }) };
 }
 
-/// Starts a new trace on this thread. With `dump`, one line per message goes to that file: the first line that
-/// differs between two runs says where they part.
+/// Starts a new trace on this thread. With `dump`, writes one line per message to that file, so that a diff shows where
+/// two runs diverge.
 pub fn start(dump: Option<&std::path::Path>) -> std::io::Result<()> {
     let dump = dump.map(std::fs::File::create).transpose()?.map(std::io::BufWriter::new);
     TRACE.with(|trace| *trace.borrow_mut() = Trace { messages: 0, bytes: 0, hash: Xxh3::new(), dump });
     Ok(())
 }
 
-/// Notes a message.
+/// Adds a message to the trace.
 pub(crate) fn sent(kind: &str, from: &str, to: Option<SocketAddr>, content: &[u8]) {
     let micros = turmoil::sim_elapsed().unwrap_or_default().as_micros();
     TRACE.with(|trace| {
@@ -53,7 +53,7 @@ pub(crate) fn sent(kind: &str, from: &str, to: Option<SocketAddr>, content: &[u8
     });
 }
 
-/// Notes something else that must repeat, such as an entry of the history.
+/// Adds other text that must be deterministic, such as a history entry.
 pub(crate) fn note(text: &str) {
     sent("note", text, None, &[]);
 }

@@ -1,4 +1,4 @@
-//! What is left on a simulated disk after each kind of fault.
+//! Tests of the simulated disk's contents after each kind of fault.
 
 use rand::SeedableRng;
 
@@ -35,7 +35,7 @@ fn synced_bytes_survive_power_loss_and_unsynced_blocks_may_not() {
             file.write_at(&[2; 2000], 1000).unwrap();
             assert_eq!(disk.contents(&path("/data/wal")).unwrap().len(), 3000);
             disk.lose_power(&mut rng(seed));
-            assert!(file.write_at(&[3], 0).is_err(), "the handle of a dead process is void");
+            assert!(file.write_at(&[3], 0).is_err(), "the handle of a dead process is invalid");
             let data = disk.contents(&path("/data/wal")).unwrap();
             assert_eq!(&data[..1000], &[1; 1000]);
             assert!(data.len() == 1000 || data.len() == 3000);
@@ -101,7 +101,7 @@ fn removing_a_file_frees_its_space() {
 }
 
 #[test]
-fn faults_are_what_they_say() {
+fn injects_full_failing_corrupt_and_lying_disk_faults() {
     may_block(|| {
         let (disk, mount) = fresh();
         let file = mount.open(&path("/data/x"), Open::Create).unwrap();

@@ -1,10 +1,10 @@
-//! What a publisher is told that the group has come to is what a consumer had said of the event before (P4 as publishers see it).
+//! P4 as publishers see it: a receipt reports an event as acked or dead-lettered only after a consumer has done that.
 
 use std::collections::BTreeSet;
 
 use crate::history::{Entry, Place, What};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut acked = BTreeSet::<Place>::new();
     let mut given_up = BTreeSet::<Place>::new();
@@ -14,11 +14,11 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             What::AckInvoke { partition, offset, .. } => drop(acked.insert((partition, offset))),
             What::GivenUp { partition, offset, .. } => drop(given_up.insert((partition, offset))),
             What::Handled { id, partition, offset, parked } => {
-                let said = if parked { &given_up } else { &acked };
-                if !said.contains(&(partition, offset)) {
-                    let told = if parked { "parked" } else { "acked" };
+                let settled = if parked { &given_up } else { &acked };
+                if !settled.contains(&(partition, offset)) {
+                    let outcome = if parked { "parked" } else { "acked" };
                     broken.push(format!(
-                        "event {id} at {partition}/{offset} was told to be {told}; nobody had done that"
+                        "event {id} at {partition}/{offset} was reported as {outcome}, but no consumer had done that"
                     ));
                 }
             }
@@ -35,9 +35,9 @@ mod tests {
     use crate::promises::testing::{ack, history};
 
     #[test]
-    fn an_outcome_that_nobody_has_caused_is_noticed() {
-        let told = |parked| What::Handled { id: 1, partition: 0, offset: 0, parked };
-        assert!(check(&history(vec![ack(0, 1), told(false)])).is_empty());
-        assert_eq!(check(&history(vec![told(false), ack(0, 1), told(true)])).len(), 2);
+    fn detects_outcome_without_settlement() {
+        let reported = |parked| What::Handled { id: 1, partition: 0, offset: 0, parked };
+        assert!(check(&history(vec![ack(0, 1), reported(false)])).is_empty());
+        assert_eq!(check(&history(vec![reported(false), ack(0, 1), reported(true)])).len(), 2);
     }
 }

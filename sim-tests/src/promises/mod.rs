@@ -1,4 +1,4 @@
-//! One file per promise: each reads the history and says what broke it.
+//! One checker per guarantee. Each reads the history and returns the violations.
 
 pub mod handled;
 pub mod p11_owned_keys;
@@ -9,12 +9,12 @@ pub mod p4_at_least_once_out;
 pub mod p5_ordered;
 pub mod p6_one_owner;
 pub mod p7_registry;
-pub mod p8_honest_calls;
-pub mod p9_no_silent_rot;
+pub mod p8_honest_calls/*=>p8_call_outcomes*/;
+pub mod p9_no_silent_rot/*=>p9_no_silent_corruption*/;
 
 use crate::history::Entry;
 
-/// Checks all promises; each line names the promise that is broken, and how.
+/// Runs all checkers. Each returned line names a guarantee and describes a violation.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     type Checker = fn(&[Entry]) -> Vec<String>;
     let checkers: [(&str, Checker); 11] = [
@@ -32,7 +32,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     ];
     let broken = checkers
         .iter()
-        .flat_map(|(promise, checker)| checker(entries).into_iter().map(move |what| format!("{promise}: {what}")));
+        .flat_map(|(guarantee, checker)| checker(entries).into_iter().map(move |violation| format!("{guarantee}: {violation}")));
     broken.collect()
 }
 

@@ -1,11 +1,12 @@
-//! P1: an event with a COMMITTED receipt is in the log at its place, and a receipt names two nodes at least that
-//! have it fsynced. What was certainly refused is not there. At the end every event is on the disks of two nodes.
+//! P1: an event with a COMMITTED receipt is in the log at the receipt's offset, and the receipt names at least two
+//! nodes that have fsynced it. A rejected event is not in the log. At the end, every event is on the disks of two
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Entry, Place, What, final_log};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let log = final_log(entries);
     let stored: BTreeSet<u64> = log.values().copied().collect();
@@ -25,7 +26,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
                 }
             }
             What::PublishFail { id, error } if stored.contains(id) => {
-                broken.push(format!("event {id} was refused ({error}) and is stored"));
+                broken.push(format!("event {id} was rejected ({error}) and is stored"));
             }
             _ => {}
         }
@@ -58,7 +59,7 @@ mod tests {
     use crate::promises::testing::{history, publish, receipt, stored};
 
     #[test]
-    fn a_lost_and_a_misplaced_event_are_noticed() {
+    fn detects_lost_and_misplaced_events() {
         let good = vec![publish(1), receipt(1, 0), publish(2), receipt(2, 1), stored(1, 0), stored(2, 1)];
         assert!(check(&history(good)).is_empty());
         assert_eq!(check(&history(vec![publish(1), receipt(1, 0)])).len(), 1);

@@ -1,11 +1,11 @@
-//! P2: offsets are dense, and everyone who reads a place (subscribers at any time, the disks at the end) finds the
-//! same event there.
+//! P2: offsets have no gaps, and every reader of an offset (subscribers at any time, the disks at the end) finds the
+//! same event.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Entry, Place, What};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut broken = Vec::new();
     dense(entries, &mut broken);
@@ -33,7 +33,7 @@ fn dense(entries: &[Entry], broken: &mut Vec<String>) {
 fn same_event(entries: &[Entry], broken: &mut Vec<String>) {
     let mut there: BTreeMap<Place, (u64, String)> = BTreeMap::new();
     for entry in entries {
-        let (place, id, seen) = match &entry.what {
+        let (position, id, seen) = match &entry.what {
             What::Observed { partition, offset, id, .. } => ((*partition, *offset), *id, entry.who.clone()),
             What::Delivered { partition, offset, id, .. } => ((*partition, *offset), *id, entry.who.clone()),
             What::PublishOk { partition, offset, id, .. } => ((*partition, *offset), *id, "a receipt".to_owned()),
@@ -41,9 +41,9 @@ fn same_event(entries: &[Entry], broken: &mut Vec<String>) {
             What::OnDisk { node, partition, offset, id, .. } => ((*partition, *offset), *id, node.clone()),
             _ => continue,
         };
-        let (first, by) = there.entry(place).or_insert((id, seen.clone()));
+        let (first, by) = there.entry(position).or_insert((id, seen.clone()));
         if *first != id {
-            broken.push(format!("{}/{}: {by} has event {first}, {seen} has event {id}", place.0, place.1));
+            broken.push(format!("{}/{}: {by} has event {first}, {seen} has event {id}", position.0, position.1));
         }
     }
 }
@@ -66,7 +66,7 @@ mod tests {
     use crate::promises::testing::{delivered, history, receipt, stored};
 
     #[test]
-    fn a_hole_another_event_and_other_bytes_are_noticed() {
+    fn detects_gaps_and_diverging_events_and_bytes() {
         assert!(check(&history(vec![receipt(1, 0), delivered(1, 0, 1), stored(1, 0), stored(2, 1)])).is_empty());
         assert_eq!(check(&history(vec![stored(1, 0), stored(2, 2)])).len(), 1);
         assert_eq!(check(&history(vec![delivered(9, 0, 1), stored(1, 0)])).len(), 1);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::history::{Entry, What};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut first: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
     let mut broken = Vec::new();
@@ -23,7 +23,7 @@ mod tests {
     use crate::promises::testing::{history, stored};
 
     #[test]
-    fn a_double_is_noticed() {
+    fn detects_duplicates() {
         assert!(check(&history(vec![stored(1, 0), stored(2, 1)])).is_empty());
         assert_eq!(check(&history(vec![stored(1, 0), stored(1, 1)])).len(), 1);
     }

@@ -1,11 +1,11 @@
-//! P5: within an epoch, events of one key are delivered in order and one at a time: the next only after someone has
-//! acked the one before, or given it up. Publishes of one key by one producer are stored in the order in which they were sent.
+//! P5: within an epoch, the events of a key are delivered in order and one at a time: each only after the previous one
+//! was acked or dead-lettered. One producer's events of a key are stored in the order in which they were sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Entry, What};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut broken = Vec::new();
     one_at_a_time(entries, &mut broken);
@@ -14,7 +14,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
 }
 
 fn one_at_a_time(entries: &[Entry], broken: &mut Vec<String>) {
-    // Per partition, epoch and key: what was delivered.
+    // The delivered offsets per partition, epoch and key.
     let mut lanes: BTreeMap<(u32, u64, &str), BTreeSet<u64>> = BTreeMap::new();
     let mut acked: BTreeSet<(u32, u64, u64)> = BTreeSet::new();
     for entry in entries {
@@ -63,10 +63,10 @@ mod tests {
     use crate::promises::testing::{ack, delivered, history, publish, stored};
 
     #[test]
-    fn two_in_flight_and_a_wrong_order_are_noticed() {
+    fn detects_concurrent_and_reordered_deliveries() {
         assert!(check(&history(vec![delivered(1, 0, 1), ack(0, 1), delivered(2, 1, 1)])).is_empty());
         assert_eq!(check(&history(vec![delivered(1, 0, 1), delivered(2, 1, 1)])).len(), 1);
-        // A new epoch starts anew.
+        // A new epoch may redeliver.
         assert!(check(&history(vec![delivered(1, 0, 1), delivered(1, 0, 2)])).is_empty());
         assert_eq!(check(&history(vec![delivered(2, 1, 1), ack(1, 1), delivered(1, 0, 1)])).len(), 1);
         assert_eq!(check(&history(vec![publish(1), publish(2), stored(2, 0), stored(1, 1)])).len(), 1);

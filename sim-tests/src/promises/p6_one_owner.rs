@@ -1,11 +1,11 @@
-//! P6: at most one node acts for a shard in an epoch, whoever is asked and whenever; and a partition's epochs only
-//! grow along its log.
+//! P6: all nodes, at all times, report the same leader for a shard and epoch. Epochs never decrease along a partition's
+//! log.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Entry, What};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut broken = Vec::new();
     let mut owners: BTreeMap<(u32, u64), (&str, &str)> = BTreeMap::new();
@@ -15,7 +15,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             What::Owner { node, shard, owner, epoch } if !owner.is_empty() && *epoch > 0 => {
                 let (first, by) = owners.entry((*shard, *epoch)).or_insert((owner, node));
                 if first != owner {
-                    broken.push(format!("shard {shard} epoch {epoch}: {by} says {first} acts, {node} says {owner}"));
+                    broken.push(format!("shard {shard} epoch {epoch}: {by} reports leader {first}, {node} reports {owner}"));
                 }
             }
             What::Final { partition, offset, epoch, .. } => {
@@ -38,10 +38,10 @@ mod tests {
     use crate::promises::testing::history;
 
     #[test]
-    fn two_owners_of_an_epoch_are_noticed() {
-        let says =
+    fn detects_two_leaders_in_one_epoch() {
+        let report =
             |node: &str, owner: &str, epoch| What::Owner { node: node.into(), shard: 1, owner: owner.into(), epoch };
-        assert!(check(&history(vec![says("n1", "n1", 1), says("n2", "n1", 1), says("n2", "n2", 2)])).is_empty());
-        assert_eq!(check(&history(vec![says("n1", "n1", 1), says("n2", "n2", 1)])).len(), 1);
+        assert!(check(&history(vec![report("n1", "n1", 1), report("n2", "n1", 1), report("n2", "n2", 2)])).is_empty());
+        assert_eq!(check(&history(vec![report("n1", "n1", 1), report("n2", "n2", 1)])).len(), 1);
     }
 }

@@ -1,19 +1,19 @@
 //! P7: creating and deleting topics is linearizable, and a node's copy of the registry is a prefix of its log: two
-//! copies at one index are the same, and a topic that is gone does not come back.
+//! copies at one index are equal, and a deleted topic does not reappear.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Entry, What};
 
-/// Searching for an order of more calls than this at a time takes too long; the workload keeps well below.
+/// Limits the concurrent calls that the search considers, to bound its time. The workload stays well below it.
 const OPEN_CALLS_MAX: usize = 20;
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut broken = Vec::new();
     for (name, calls) in calls_by_name(entries) {
         if !linearizable(&calls) {
-            broken.push(format!("no order of the calls explains the answers about topic {name}: {calls:?}"));
+            broken.push(format!("the calls for topic {name} are not linearizable: {calls:?}"));
         }
     }
     copies(entries, &mut broken);
@@ -121,22 +121,22 @@ mod tests {
     }
 
     #[test]
-    fn answers_without_an_order_are_noticed() {
+    fn detects_non_linearizable_results() {
         let ok = |call| What::RegistryOk { call, topic: 1 };
         let refused = |call| What::RegistryRefused { call };
         let unknown = |call| What::RegistryUnknown { call, error: String::new() };
         assert!(check(&history(vec![invoke(1, true), ok(1), invoke(2, false), ok(2)])).is_empty());
         assert_eq!(check(&history(vec![invoke(1, true), ok(1), invoke(2, true), ok(2)])).len(), 1);
         assert_eq!(check(&history(vec![invoke(1, false), ok(1)])).len(), 1);
-        // Two at a time: one of them was first.
+        // Concurrent calls may take effect in either order.
         assert!(check(&history(vec![invoke(1, true), invoke(2, true), ok(2), refused(1)])).is_empty());
-        // What is unknown may have taken effect, or not.
+        // A call with an unknown outcome may or may not have taken effect.
         assert!(check(&history(vec![invoke(1, true), unknown(1), invoke(2, true), refused(2)])).is_empty());
         assert!(check(&history(vec![invoke(1, true), unknown(1), invoke(2, true), ok(2)])).is_empty());
     }
 
     #[test]
-    fn copies_that_differ_are_noticed() {
+    fn detects_diverging_registry_copies() {
         let copy = |node: &str, index, topics: &[u32]| What::Copy { node: node.into(), index, topics: topics.to_vec() };
         assert!(check(&history(vec![copy("n1", 5, &[1, 2]), copy("n2", 5, &[1, 2]), copy("n2", 4, &[1])])).is_empty());
         assert_eq!(check(&history(vec![copy("n1", 5, &[1, 2]), copy("n2", 5, &[1])])).len(), 1);

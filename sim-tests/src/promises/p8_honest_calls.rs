@@ -1,22 +1,22 @@
-//! P8: a call has exactly one outcome; it runs at most once unless its policy allows more; one that "has certainly not
-//! run" has not, and one that was answered has.
+//! P8: a call has exactly one outcome, and runs at most once unless it is idempotent. A call reported as not run did
+//! not run, and a successful one did.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Entry, What};
 
-/// What is known of one call.
+/// The recorded runs and outcomes of one call.
 #[derive(Default)]
 struct Call {
     idempotent: bool,
     ran: u32,
     answered: u32,
-    /// Outcomes that say that it has not run.
+    /// The errors that reported the call as not run.
     not_run: Vec<String>,
     unknown: u32,
 }
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut calls: BTreeMap<u64, Call> = BTreeMap::new();
     for entry in entries {
@@ -42,10 +42,10 @@ fn broken(id: u64, call: &Call) -> Vec<String> {
         broken.push(format!("call {id} ran {} times and is not idempotent", call.ran));
     }
     if call.ran == 0 && call.answered > 0 {
-        broken.push(format!("call {id} was answered and has not run"));
+        broken.push(format!("call {id} succeeded but did not run"));
     }
     if let Some(error) = call.not_run.first().filter(|_| call.ran > 0) {
-        broken.push(format!("call {id} ran, and its client was told that it had not: {error}"));
+        broken.push(format!("call {id} ran, but was reported as not run: {error}"));
     }
     broken
 }
@@ -73,18 +73,18 @@ mod tests {
     }
 
     #[test]
-    fn dishonest_calls_are_noticed() {
+    fn detects_wrong_call_outcomes() {
         let ok = || What::CallOk { call: 1 };
-        for honest in [
+        for valid in [
             vec![invoke(false), ran(), ok()],
             vec![invoke(false), failed()],
             vec![invoke(false), unknown()],
             vec![invoke(false), ran(), unknown()],
             vec![invoke(true), ran(), ran(), ok()],
         ] {
-            assert_eq!(check(&history(honest)), Vec::<String>::new());
+            assert_eq!(check(&history(valid)), Vec::<String>::new());
         }
-        for dishonest in [
+        for invalid in [
             vec![invoke(false)],
             vec![invoke(false), ran(), ok(), ok()],
             vec![invoke(false), ran(), ran(), ok()],
@@ -92,7 +92,7 @@ mod tests {
             vec![invoke(false), ok()],
             vec![invoke(false), ran(), failed()],
         ] {
-            assert_eq!(check(&history(dishonest)).len(), 1);
+            assert_eq!(check(&history(invalid)).len(), 1);
         }
     }
 }

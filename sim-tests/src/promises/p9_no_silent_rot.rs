@@ -1,8 +1,8 @@
-//! P9: what anyone is given is what was published, bit for bit, whatever a disk has done to it.
+//! P9: every event that is served equals the published one bit for bit, even after disk corruption.
 
 use crate::history::{Entry, What};
 
-/// What broke the promise.
+/// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let bad = entries.iter().filter_map(|entry| match &entry.what {
         What::Observed { partition, offset, id, intact: false, .. }
@@ -22,7 +22,7 @@ mod tests {
     use crate::promises::testing::{history, stored};
 
     #[test]
-    fn damage_is_noticed() {
+    fn detects_corrupt_events() {
         assert!(check(&history(vec![stored(1, 0)])).is_empty());
         let bad = What::Observed { partition: 0, offset: 0, epoch: 1, id: 1, intact: false };
         assert_eq!(check(&history(vec![bad])).len(), 1);

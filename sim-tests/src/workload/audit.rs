@@ -1,4 +1,4 @@
-//! Auditors: one per node, asking it who acts and what its copy of the registry holds.
+//! Auditors, one per node, which record the node's view of shard leaders and of the registry.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use weft_sdk::{Client, Error};
 use super::Shared;
 use crate::history::What;
 
-/// Between two questions.
+/// The polling interval.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Asks one node, all the time.
+/// Polls one node until the task is cancelled.
 pub(super) async fn auditor(shared: Shared, node: usize) {
     let name = format!("n{}", node + 1);
     loop {
@@ -23,7 +23,7 @@ pub(super) async fn auditor(shared: Shared, node: usize) {
     }
 }
 
-async fn ask(shared: &Shared, node: &str, client: &Client) -> Result<(), Error> {
+async fn ask/*=>record_view*/(shared: &Shared, node: &str, client: &Client) -> Result<(), Error> {
     for shard in client.cluster().shards().await? {
         let owner = shard.owner;
         let epoch = shard.epoch;
@@ -33,7 +33,7 @@ async fn ask(shared: &Shared, node: &str, client: &Client) -> Result<(), Error> 
     shared.history.add("auditor", What::Members { node: before.node.clone(), known: before.members_total });
     let mut topics: Vec<u32> = client.topics().list().await?.iter().map(|topic| topic.id).collect();
     let after = client.cluster().status().await?;
-    // The list is that of an index only if the copy has not moved meanwhile, at the node that was meant.
+    // The list belongs to an index only if the registry did not advance meanwhile, and the intended node responded.
     if before.registry_index == after.registry_index && before.node == node && after.node == node {
         topics.sort_unstable();
         shared.history.add("auditor", What::Copy { node: node.to_owned(), index: after.registry_index, topics });

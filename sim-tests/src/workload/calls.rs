@@ -1,4 +1,4 @@
-//! Calls of a service through any node, and its instances: ordinary HTTP/2 on both ends, that know nothing of Weft.
+//! Callers and instances of a gRPC service. Both ends use plain HTTP/2, without the SDK.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
@@ -22,23 +22,23 @@ use crate::history::{History, What};
 pub const SERVICE: &str = "sim.Echo";
 /// Where an instance listens.
 pub const PORT: u16 = 50_051;
-/// How long a client waits for one call whatever its deadline says: then it has lost the connection.
+/// After this time a client treats the connection as lost, regardless of the call's deadline.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest that an instance thinks about most calls.
+/// The maximum work time of a normal call.
 const WORK_MS_MAX: u64 = 30;
-/// How long it thinks about those that are to end before.
+/// The work time of calls that are meant to time out or be cancelled.
 pub const LONG_WORK_MS: u64 = 5_000;
 pub(super) const CALL_ID: &str = "call-id";
 pub(super) const WORK_MS: &str = "work-ms";
 
-/// What the client was told of a call.
+/// A call's outcome, as its client sees it.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It ran, and this came back.
+    /// The call ran and returned this body.
     Answered(Bytes),
-    /// It has certainly not run.
+    /// The call certainly did not run.
     NotRun(String),
-    /// It may have run.
+    /// The call may have run.
     Unknown(String),
 }
 
@@ -51,17 +51,17 @@ pub struct Call {
     pub service: Option<&'static str>,
     /// Its `weft-key`.
     pub key: Option<u64>,
-    /// The client says that it may run more than once.
+    /// Marks the call as safe to run more than once.
     pub idempotent: bool,
-    /// How long the instance thinks.
+    /// How long the instance works before it responds.
     pub work_ms: u64,
     /// Its deadline.
     pub timeout: Option<Duration>,
-    /// The client resets it after this.
-    pub give_up: Option<Duration>,
+    /// The client resets the stream after this time.
+    pub give_up/*=>cancel_after*/: Option<Duration>,
 }
 
-/// Serves as an instance on the simulated host it is called on; `name` is how the history knows it.
+/// Runs an instance on the current simulated host. `name` identifies it in the history.
 pub async fn instance(history: History, name: String) -> Result<()> {
     let listener = turmoil::net::TcpListener::bind((IpAddr::from([0, 0, 0, 0]), PORT)).await?;
     loop {
@@ -77,7 +77,7 @@ pub async fn instance(history: History, name: String) -> Result<()> {
     }
 }
 
-/// Notes the call as run once its body is whole, thinks for a while and sends the body back.
+/// Records the call as run once its body is complete, waits for the work time, and echoes the body.
 async fn serve(
     history: History,
     name: String,
@@ -116,7 +116,7 @@ pub(super) async fn read(mut body: RecvStream) -> Result<(Bytes, HeaderMap)> {
 pub struct Caller(SendRequest<Bytes>);
 
 impl Caller {
-    /// Connects to a node's door.
+    /// Connects to a node's client port.
     pub async fn connect(server: &str) -> Result<Caller> {
         let to: SocketAddr = crate::host::resolve(server)?;
         let stream = crate::net::connect(None, to).await?;
@@ -125,17 +125,17 @@ impl Caller {
         Ok(Caller(send.ready().await?))
     }
 
-    /// Makes a call and says what came of it.
+    /// Makes a call and returns its outcome.
     pub async fn call(&self, call: Call) -> Outcome {
         match tokio::time::timeout(TIMEOUT, self.exchange(call)).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) if is_untouched(&error) => Outcome::NotRun(format!("{error:#}")),
             Ok(Err(error)) => Outcome::Unknown(format!("{error:#}")),
-            Err(_) => Outcome::Unknown("no answer".into()),
+            Err(_) => Outcome::Unknown("no response".into()),
         }
     }
 
-    /// Sends a call; its answer, and the stream that cancels it when it is reset.
+    /// Sends a call. Returns its response future, and the request stream, whose reset cancels the call.
     pub async fn send(&self, call: Call) -> Result<(h2::client::ResponseFuture, SendStream<Bytes>)> {
         let service = call.service.unwrap_or(SERVICE);
         let mut request = Request::post(format!("http://sim/{service}/Echo"))
@@ -169,7 +169,7 @@ impl Caller {
                 Ok(answer) => answer,
                 Err(_) => {
                     stream.send_reset(h2::Reason::CANCEL);
-                    return Ok(Outcome::Unknown("given up".into()));
+                    return Ok(Outcome::Unknown("abandoned".into()));
                 }
             },
         };
@@ -182,11 +182,10 @@ impl Caller {
     }
 }
 
-/// What an error says that came before a byte of the call went out.
-pub const NOT_TAKEN: &str = "the connection takes no more calls";
+/// The error context for a failure before any byte of the call was sent.
+pub const NOT_TAKEN/*=>NOT_SENT*/: &str = "the connection accepts no more calls";
 
-/// Whether no node has looked at the call: it was not sent, or its stream was refused, or came after the last one that the
-/// node still takes.
+/// Returns whether no node processed the call: it was not sent, its stream was refused, or a GOAWAY excluded it.
 fn is_untouched(error: &anyhow::Error) -> bool {
     let by_node = |error: &h2::Error| {
         error.reason() == Some(h2::Reason::REFUSED_STREAM) || (error.is_go_away() && error.is_remote())
@@ -195,7 +194,7 @@ fn is_untouched(error: &anyhow::Error) -> bool {
 }
 
 fn outcome(trailers: &HeaderMap, body: Bytes) -> Result<Outcome> {
-    let status = Status::from_header_map(trailers).context("an answer without a status")?;
+    let status = Status::from_header_map(trailers).context("a response without a status")?;
     if status.code() == tonic::Code::Ok {
         return Ok(Outcome::Answered(body));
     }
@@ -208,7 +207,7 @@ fn outcome(trailers: &HeaderMap, body: Bytes) -> Result<Outcome> {
     })
 }
 
-/// Calls through one node after the other until the storm is over.
+/// Makes calls through each node in turn until the storm ends.
 pub(super) async fn caller(shared: Shared, number: usize) {
     let who = format!("caller-{number}");
     let mut rng = shared.rng(40 + number as u64);
@@ -222,7 +221,7 @@ pub(super) async fn caller(shared: Shared, number: usize) {
             continue;
         };
         for _ in 0..rng.random_range(5..40) {
-            // Nobody waits for a call that begins later.
+            // The drain phase would not wait for a call that begins after the storm.
             if shared.phase() != Phase::Storm {
                 break;
             }
@@ -241,9 +240,9 @@ pub(super) async fn caller(shared: Shared, number: usize) {
                 _ => {}
             }
             shared.open.fetch_add(1, Ordering::Relaxed);
-            let goes_on = note(&shared.history, &who, &caller, call).await;
+            let is_usable = note(&shared.history, &who, &caller, call).await;
             shared.open.fetch_sub(1, Ordering::Relaxed);
-            if !goes_on {
+            if !is_usable {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..60))).await;
@@ -265,7 +264,7 @@ pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: 
     history.add(who, What::CallInvoke { call: call.id, idempotent, work_ms, timeout_ms });
     let outcome = match caller.call(call).await {
         Outcome::Answered(body) if !body.ends_with(&call.id.to_be_bytes()) => {
-            Outcome::Unknown("the answer of another call".into())
+            Outcome::Unknown("the response of another call".into())
         }
         outcome => outcome,
     };
@@ -278,7 +277,8 @@ pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: 
     outcome
 }
 
-/// Registers the instances, each through another node, so that they have different homes, unless the plan wants one.
+/// Registers each instance through a different node, so that they have different home nodes, unless the plan sets
+/// `one_home`.
 pub(super) async fn register(shared: Shared, instances: Vec<IpAddr>) {
     for (number, instance) in instances.into_iter().enumerate() {
         let client = shared.connect_surely(if shared.one_home { 0 } else { number }).await;

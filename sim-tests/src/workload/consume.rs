@@ -12,8 +12,8 @@ use crate::history::{Place, What};
 /// The group's name.
 pub(super) const GROUP: &str = "workers";
 
-/// A member of the group. It handles each event for a while, and now and then forgets one, gives one back or
-/// leaves and joins again.
+/// Runs a member of the group. It works briefly on each event. During the storm it sometimes ignores, nacks or
+/// dead-letters one, or leaves and rejoins.
 pub(super) async fn consumer(shared: Shared, number: usize) {
     let who = format!("consumer-{number}");
     let mut rng = shared.rng(20 + number as u64);
@@ -30,7 +30,7 @@ pub(super) async fn consumer(shared: Shared, number: usize) {
             continue;
         };
         if number < habits.slow {
-            // It takes what it may take, and does nothing with it.
+            // A stalled consumer holds its prefetched events and never reads them.
             std::future::pending::<()>().await;
         }
         while let Ok(delivery) = consumer.next().await {
@@ -81,7 +81,7 @@ async fn handle(shared: Shared, who: String, delivery: Delivery, work: Duration)
     shared.history.add(&who, what);
 }
 
-/// What is in the group's dead-letter topic: where each event was published, its number, and whether it is intact.
+/// Reads the group's dead-letter topic. Returns each event's original position, its number, and whether it is intact.
 pub(super) async fn parked(client: &Client) -> Result<Vec<(Place, u64, bool)>, weft_sdk::Error> {
     let topic = format!("{TOPIC}.{GROUP}.parked");
     let mut observer = match client.subscriber(&topic).start(StartAt::Earliest).until_end().observe().await {
@@ -94,14 +94,14 @@ pub(super) async fn parked(client: &Client) -> Result<Vec<(Place, u64, bool)>, w
         let event = observed.event()?;
         let number = |name: &str| event.headers.get(name).and_then(|value| value.parse::<u64>().ok());
         let partition = number("weft-origin-partition").and_then(|number| u32::try_from(number).ok());
-        let place = (partition.unwrap_or(u32::MAX), number("weft-origin-offset").unwrap_or(u64::MAX));
+        let position = (partition.unwrap_or(u32::MAX), number("weft-origin-offset").unwrap_or(u64::MAX));
         let (id, _, intact) = identify(&event);
-        parked.push((place, id, intact));
+        parked.push((position, id, intact));
     }
     Ok(parked)
 }
 
-/// Sees every event from the first on.
+/// Observes every event from the start of the topic.
 pub(super) async fn observer(shared: Shared, number: usize) {
     let who = format!("observer-{number}");
     loop {

@@ -1,4 +1,4 @@
-//! Watchers: one per node, reading at its door for operators how much waits in its queues, and what it thinks of others.
+//! Watchers, one per node, which sample its queue and link metrics from the admin port.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use super::Shared;
 use crate::history::What;
 use crate::node::ADMIN;
 
-/// Between two looks.
+/// The sampling interval.
 const PERIOD: Duration = Duration::from_millis(100);
-/// What is read: bytes that wait for links, for the journal, and for a shard's next proposal; verdicts over peers, and how
-/// long they take to answer, in microseconds. Summed over peers.
+/// The sampled metrics, each summed over its labels: bytes queued for links, the journal and shard proposals;
+/// suspicions and deaths of peers; and round-trip times, in microseconds.
 const NAMES: [&str; 6] = [
     "weft_link_queue_bytes",
     "weft_storage_queue_bytes",
@@ -22,11 +22,11 @@ const NAMES: [&str; 6] = [
     "weft_link_rtt_seconds",
 ];
 
-/// Reads one node's gauges, all the time.
+/// Samples one node's metrics until the task is cancelled.
 pub(super) async fn watcher(shared: Shared, node: usize) {
     let name = format!("n{}", node + 1);
     loop {
-        // A node may be away.
+        // The node may be down.
         if let Ok(page) = page(&shared, node).await {
             for gauge in NAMES {
                 let value = sum(&page, gauge);
@@ -38,10 +38,10 @@ pub(super) async fn watcher(shared: Shared, node: usize) {
 }
 
 impl Shared {
-    /// What a node's gauge or counter says, summed over its labels, in a run whose plan has `gauges`.
+    /// Returns a node's gauge or counter, summed over its labels. The plan must set `gauges`.
     ///
     /// # Errors
-    /// The node does not answer.
+    /// The node does not respond.
     pub async fn gauge(&self, node: usize, name: &str) -> Result<i64> {
         Ok(sum(&page(self, node).await?, name))
     }
@@ -61,10 +61,10 @@ impl Shared {
 
 async fn page(shared: &Shared, node: usize) -> Result<String> {
     let server = crate::host::resolve(&shared.servers[node])?;
-    let mut door = crate::net::connect(None, (server.ip(), server.port() + ADMIN).into()).await?;
-    door.write_all(b"GET /metrics HTTP/1.0\r\nhost: node\r\n\r\n").await?;
+    let mut stream = crate::net::connect(None, (server.ip(), server.port() + ADMIN).into()).await?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\nhost: node\r\n\r\n").await?;
     let mut page = String::new();
-    door.read_to_string(&mut page).await?;
+    stream.read_to_string(&mut page).await?;
     Ok(page)
 }
 

@@ -1,12 +1,12 @@
-//! The clients: publishers, a group of consumers, observers, registry writers and an auditor, all on one host, all
-//! writing down what they ask and are told.
+//! The clients: publishers, a consumer group, observers, callers, registry writers and auditors. They run on one host
+//! and record their requests and results in the history.
 
 mod audit;
 pub mod calls;
 mod consume;
 pub mod counter;
 mod gauges;
-pub mod picky;
+pub mod picky/*=>selective*/;
 mod publish;
 mod registry;
 pub mod thrift;
@@ -31,64 +31,64 @@ use crate::promises;
 
 /// The topic of the events.
 pub const TOPIC: &str = "events";
-/// Distinct keys: few, so that events of one key meet.
+/// The number of distinct keys. It is small, so that events often share a key.
 const KEYS: u64 = 12;
-/// Between tries of what must succeed in the end.
-const AGAIN: Duration = Duration::from_millis(200);
+/// The delay between retries of an operation that must eventually succeed.
+const AGAIN/*=>RETRY_DELAY*/: Duration = Duration::from_millis(200);
 
 /// Longer than any run.
 const DEDUP_WINDOW: Duration = Duration::from_secs(3_600);
 
-/// How long parked events may take to their dead-letter topic once all is well.
+/// How long dead letters may take to reach their topic after the faults have ended.
 const PARKED_MAX: Duration = Duration::from_secs(40);
 
-/// How far a run is.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// The cluster is being founded.
-    Found,
-    /// Clients work, faults happen.
+    /// The cluster is bootstrapping.
+    Found/*=>Bootstrap*/,
+    /// Clients run while faults are injected.
     Storm,
-    /// No more faults and no new events: all that is stored must reach the group.
+    /// No more faults or new events. Every stored event must reach the group.
     Drain,
     /// The final log is read.
     Read,
-    /// All is written down.
+    /// The history is complete.
     Done,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 #[derive(Clone)]
-pub struct Shared {
-    /// What happened.
+pub struct Shared/*=>WorkloadContext*/ {
+    /// The run's history.
     pub history: History,
-    /// Set by the harness and by the clients' conductor.
+    /// The current phase, which both the harness and the clients advance.
     pub phase: watch::Sender<Phase>,
-    /// Where nodes take clients.
+    /// Each node's client address.
     pub servers: Vec<String>,
     instances: Vec<IpAddr>,
     one_home: bool,
     producers: u64,
     gauges: bool,
     work: bool,
-    picky: bool,
+    picky/*=>selective*/: bool,
     thrift: bool,
     counter_callers: usize,
     seed: u64,
-    /// Where nodes want to know who asks.
+    /// Set if the nodes enforce access control.
     token: Option<Token>,
-    habits: Habits,
+    habits/*=>consumer_behaviour*/: Habits,
     next_id: Arc<AtomicU64>,
-    /// Publishes and calls that have no outcome yet.
+    /// The number of publishes and calls that have no outcome yet.
     open: Arc<AtomicU64>,
 }
 
 impl Shared {
-    /// For a run of `plan` against nodes at `servers`, with instances of the service to call at `instances`.
+    /// Creates the context for a run of `plan`, with nodes at `servers` and service instances at `instances`.
     pub fn new(plan: &Plan, servers: Vec<String>, instances: Vec<IpAddr>, history: History) -> Shared {
         let phase = watch::Sender::new(Phase::Found);
         let Plan { seed, group: habits, one_home, producers, gauges, work, picky, thrift, guarded, .. } = *plan;
-        let token = guarded.then(|| Token::new(ADMIN_TOKEN).expect("its form is right"));
+        let token = guarded.then(|| Token::new(ADMIN_TOKEN).expect("the admin token is well formed"));
         let next_id = Arc::default();
         let open = Arc::default();
         Shared {
@@ -129,7 +129,7 @@ impl Shared {
         StdRng::seed_from_u64(self.seed.wrapping_mul(1000) + client)
     }
 
-    /// A connection that begins with node `first`, and goes on with others unless `pinned`.
+    /// Connects to node `first`. Unless `pinned`, the client fails over to other nodes.
     async fn connect(&self, first: usize, pinned: bool, timeout: Duration) -> Result<Client, weft_sdk::Error> {
         let mut servers = self.servers.clone();
         servers.rotate_left(first % self.servers.len());
@@ -147,17 +147,17 @@ impl Shared {
             .await
     }
 
-    /// A connection to one node alone, by whoever has this token.
+    /// Connects to one node only, and authenticates with `token`.
     ///
     /// # Errors
-    /// The node does not answer in 2 s, or does not take the token.
+    /// The node does not respond within 2 s, or rejects the token.
     pub async fn connect_as(&self, node: usize, token: &Token) -> Result<Client, weft_sdk::Error> {
         let other = Shared { token: Some(token.clone()), ..self.clone() };
         other.connect(node, true, Duration::from_secs(2)).await
     }
 
-    /// A connection that begins with node `first`, and goes on with others; waits for one.
-    pub async fn connect_surely(&self, first: usize) -> Client {
+    /// Connects to any node, starting with `first`, and retries until that succeeds.
+    pub async fn connect_surely/*=>connect_with_retry*/(&self, first: usize) -> Client {
         for turn in 0.. {
             if let Ok(client) = self.connect(first + turn, false, Duration::from_secs(2)).await {
                 return client;
@@ -176,7 +176,7 @@ pub async fn dial(address: String) -> std::io::Result<impl weft_sdk::Io> {
     crate::net::connect(None, crate::host::resolve(&address)?).await
 }
 
-/// The event with the number `id`; its data follow from the number.
+/// Returns event number `id`, whose data is derived from the number.
 fn event(id: u64, rng: &mut StdRng) -> Event {
     let key = format!("k{}", rng.random_range(0..KEYS));
     let mut event = weft_sdk::event(key, data(id));
@@ -190,15 +190,15 @@ fn data(id: u64) -> Vec<u8> {
     (0..count).map(|_| rng.random()).collect()
 }
 
-/// Number and key of an event that came back, and whether it is what was published.
+/// Returns a received event's number and key, and whether its data is intact.
 fn identify(event: &Event) -> (u64, String, bool) {
     let id: Option<u64> = event.id.parse().ok();
     let intact = id.is_some_and(|id| data(id) == event.data);
     (id.unwrap_or(u64::MAX), String::from_utf8_lossy(&event.key).into_owned(), intact)
 }
 
-/// Runs all clients through all phases; the harness moves on from `Storm` to `Drain`.
-pub async fn conduct(shared: Shared, partitions: u32) -> Result<()> {
+/// Runs all clients through all phases. The harness advances the phase from `Storm` to `Drain`.
+pub async fn conduct/*=>run_clients*/(shared: Shared, partitions: u32) -> Result<()> {
     let client = shared.connect_surely(0).await;
     let window = if shared.work { DEDUP_WINDOW } else { Duration::ZERO };
     while let Err(error) = client.topics().create_with(TOPIC, partitions, 0, window).await {
@@ -248,7 +248,7 @@ pub async fn conduct(shared: Shared, partitions: u32) -> Result<()> {
         }
     }
     let mut phase = shared.phase.subscribe();
-    phase.wait_for(|phase| *phase >= Phase::Read).await.context("the harness goes on")?;
+    phase.wait_for(|phase| *phase >= Phase::Read).await.context("the harness has stopped")?;
     tasks.shutdown().await;
     drop(client);
     read_final(&shared).await?;
@@ -256,8 +256,8 @@ pub async fn conduct(shared: Shared, partitions: u32) -> Result<()> {
     Ok(())
 }
 
-/// Waits, in `Drain`, until every publish has its outcome and the group has acked all that is stored; then the log
-/// may be read. The owners' cursors decide, since an ack may be committed although its consumer was told otherwise.
+/// Waits until every publish has an outcome and the group has acked every stored event, then advances to `Read`. It
+/// uses the leaders' cursors, because an ack may be committed even if its consumer got an error.
 pub async fn drained(shared: Shared) {
     while shared.open.load(Ordering::Relaxed) > 0 || !matches!(group_is_done(&shared).await, Ok(true)) {
         tokio::time::sleep(AGAIN * 5).await;
@@ -275,7 +275,7 @@ async fn group_is_done(shared: &Shared) -> Result<bool, weft_sdk::Error> {
 
 type Stored = Vec<(Place, (u64, Event))>;
 
-/// The whole log, from the owners.
+/// Reads the whole log from the shard leaders.
 async fn stored(shared: &Shared) -> Result<Stored, weft_sdk::Error> {
     let client = shared.connect(1, false, Duration::from_secs(5)).await?;
     let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await?;
@@ -306,8 +306,8 @@ async fn read_final(shared: &Shared) -> Result<()> {
     Ok(())
 }
 
-/// Waits until all that nobody has acked is in the dead-letter topic, and a little longer for what should not come. What is not
-/// there by `PARKED_MAX` never will be, and breaks a promise.
+/// Records the dead-letter topic. Waits until it has every event that was never acked, then reads once more to catch
+/// duplicates. An event that is still missing after `PARKED_MAX` is a violation.
 async fn read_parked(shared: &Shared) {
     let mut settled = false;
     let began = tokio::time::Instant::now();

@@ -1,5 +1,5 @@
-//! A group with a filter and a limit for deliveries, and events that meet these: some are not wanted, some always fail, some expire
-//! behind those, and some are delayed.
+//! A group with a filter and a delivery limit, and events that exercise both: some are filtered out, some always fail,
+//! some expire while they wait behind failing ones, and some are delayed.
 
 use std::time::Duration;
 
@@ -14,29 +14,29 @@ use crate::history::What;
 
 /// Failures after which the group parks an event.
 const MAX_DELIVERIES: u32 = 4;
-/// Between two of them: all together take longer than an event lives.
+/// The delay between failures. All the delays together exceed an event's TTL.
 const NACK_DELAY: Duration = Duration::from_millis(500);
 const TTL_S: u32 = 1;
 /// How long the producer tries; longer than any fault lasts.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is special about an event.
+/// The special treatment that an event gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing.
+    /// A normal event.
     Plain,
-    /// The filter passes over it.
+    /// The group's filter skips the event.
     Unwanted,
     /// Consumers nack it each time.
     Failing,
     /// It has a time to live.
     Perishable,
-    /// It is stored later.
+    /// The event has a delivery time in the future.
     Delayed,
 }
 
 impl Kind {
-    /// That of the event with this number.
+    /// Returns the kind of the event with this number.
     pub fn of(id: u64) -> Kind {
         match id % 23 {
             0 => Kind::Failing,
@@ -62,7 +62,7 @@ pub(super) async fn create_group(shared: &Shared, client: &Client) {
     }
 }
 
-/// A producer of all kinds.
+/// Publishes events of all kinds until the storm ends.
 pub(super) async fn publisher(shared: Shared) {
     const WHO: &str = "picky";
     let mut rng = shared.rng(60);
@@ -83,7 +83,7 @@ pub(super) async fn publisher(shared: Shared) {
             Kind::Delayed => event.deliver_at_ms = now_ms + rng.random_range(100..3_000),
             Kind::Plain | Kind::Failing => {}
         }
-        // What is delayed has no place in the order of its producer.
+        // A delayed event is exempt from its producer's ordering.
         invoke(&shared, WHO, id, String::from_utf8_lossy(&event.key).into_owned(), Kind::of(id) != Kind::Delayed);
         let sent = producer.send(event).await;
         let shared = shared.clone();
@@ -102,7 +102,7 @@ pub(super) async fn publisher(shared: Shared) {
     std::future::pending().await
 }
 
-/// Waits for the offset that a ticket ends as.
+/// Waits until a ticket has fired, and returns its offset.
 async fn fired(client: &Client, partition: u32, ticket: u64) -> u64 {
     loop {
         tokio::time::sleep(AGAIN * 5).await;
@@ -112,14 +112,15 @@ async fn fired(client: &Client, partition: u32, ticket: u64) -> u64 {
     }
 }
 
-/// Nacks an event. Deliveries that get lost are failures, too, so any nack may be the last that a consumer knows of.
+/// Nacks an event. Lost deliveries also count as failures, so any nack may be the last one before the event is
+/// dead-lettered.
 pub(super) fn refuse(shared: &Shared, who: &str, delivery: &Delivery) {
     let Delivery { partition, offset, epoch, .. } = *delivery;
     shared.history.add(who, What::GivenUp { partition, offset, epoch });
     delivery.handle.nack(NACK_DELAY);
 }
 
-/// Notes, when the log and the dead-letter topic are read, which events no consumer needs to have seen.
+/// Records the events that need not have reached a consumer. Call it after the log and the dead-letter topic are read.
 pub(super) async fn read_spared(shared: &Shared) {
     for entry in shared.history.entries() {
         let (partition, offset) = match entry.what {

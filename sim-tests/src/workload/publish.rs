@@ -13,12 +13,12 @@ use crate::history::What;
 /// How long a producer tries; longer than any fault lasts.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A producer with a session: in order, once, through failovers.
+/// Runs an idempotent producer, whose events must be stored once and in order across failovers.
 pub(super) async fn idempotent(shared: Shared, number: usize) {
     let who = format!("producer-{number}");
     let mut rng = shared.rng(number as u64);
     let client = shared.connect_surely(number).await;
-    // Some compress, and all must find the events of all.
+    // Producers use different codecs, and every reader must decode all of them.
     let compression = [Compression::None, Compression::Lz4, Compression::Zstd][number % 3];
     let producer = loop {
         let producer = client.producer(TOPIC).timeout(TIMEOUT).linger(Duration::from_millis(5));
@@ -50,7 +50,7 @@ pub(super) async fn idempotent(shared: Shared, number: usize) {
     std::future::pending().await
 }
 
-/// Single requests through any node, sent once.
+/// Sends unary publishes through any node, without retries.
 pub(super) async fn plain(shared: Shared, number: usize) {
     let who = format!("plain-{number}");
     let mut rng = shared.rng(10 + number as u64);
@@ -74,7 +74,7 @@ pub(super) async fn plain(shared: Shared, number: usize) {
     std::future::pending().await
 }
 
-/// The receipt of one event of a batch, as if it had come alone.
+/// Converts the receipt of one event in a batch to a single-event receipt.
 pub(super) fn of_event(receipt: &EventReceipt) -> Receipt {
     Receipt { offset: receipt.offset, count: 1, ..Receipt::clone(&receipt.batch) }
 }
@@ -84,13 +84,13 @@ pub(super) fn invoke(shared: &Shared, who: &str, id: u64, key: String, idempoten
     shared.history.add(who, What::PublishInvoke { id, key, idempotent });
 }
 
-pub(super) fn answer(shared: &Shared, who: &str, id: u64, result: Result<Receipt, Error>) {
+pub(super) fn answer/*=>record_result*/(shared: &Shared, who: &str, id: u64, result: Result<Receipt, Error>) {
     shared.history.add(who, noted(who, id, result));
     shared.open.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// What a publish has come to, for the history.
-pub(super) fn noted(who: &str, id: u64, result: Result<Receipt, Error>) -> What {
+/// Converts a publish's result to a history entry.
+pub(super) fn noted/*=>result_entry*/(who: &str, id: u64, result: Result<Receipt, Error>) -> What {
     match result {
         Ok(Receipt { partition, offset: Some(offset), epoch, fsynced_nodes: fsynced, duplicate, .. }) => {
             What::PublishOk { id, partition, offset, epoch, fsynced, duplicate }

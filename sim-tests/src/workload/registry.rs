@@ -8,10 +8,10 @@ use weft_sdk::{Error, ErrorCode, Retry};
 use super::{Phase, Shared};
 use crate::history::What;
 
-/// Topics that are created and deleted; few, so that calls meet.
+/// The topics that are created and deleted. There are few, so that calls conflict.
 const NAMES: [&str; 3] = ["reg-a", "reg-b", "reg-c"];
 
-/// Creates and deletes until the storm is over.
+/// Creates and deletes topics until the storm ends.
 pub(super) async fn writer(shared: Shared, number: usize) {
     let who = format!("registrar-{number}");
     let mut rng = shared.rng(30 + number as u64);
@@ -34,7 +34,7 @@ pub(super) async fn writer(shared: Shared, number: usize) {
     std::future::pending().await
 }
 
-fn answer(call: u64, outcome: Result<u32, Error>) -> What {
+fn answer/*=>result_entry*/(call: u64, outcome: Result<u32, Error>) -> What {
     match outcome {
         Ok(topic) => What::RegistryOk { call, topic },
         Err(error) => match (error.code(), error.retry()) {

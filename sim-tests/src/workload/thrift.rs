@@ -1,4 +1,5 @@
-//! Calls of a Thrift service through any node, and its instances: one call after the other on each connection, in framed binary.
+//! Callers and instances of a Thrift service. They use the framed binary protocol, with one call at a time per
+//! connection.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
@@ -18,19 +19,19 @@ use crate::net::SimTcp;
 
 /// Where an instance listens.
 pub const PORT: u16 = 9_090;
-/// Where nodes do.
-pub const DOOR: u16 = 7_402;
+/// The port of each node's Thrift listener.
+pub const DOOR/*=>LISTENER_PORT*/: u16 = 7_402;
 const SERVICE: &str = "Echo";
-/// How long a client waits for one call: then it ends the connection.
+/// After this time without a response, a client closes its connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest that an instance thinks about most calls.
+/// The maximum work time of a normal call.
 const WORK_MS_MAX: u64 = 30;
-/// How long it thinks about those for which nobody waits to the end.
+/// The work time of calls that their client abandons.
 pub const LONG_WORK_MS: u64 = 5_000;
-/// What the history says of a call that has no answer.
+/// The error text in the history for a oneway call, which has no response.
 pub const ONEWAY: &str = "oneway";
-/// And of one whose client hung up.
-pub const GIVEN_UP: &str = "given up";
+/// The error text for a call whose client disconnected.
+pub const GIVEN_UP/*=>ABANDONED*/: &str = "abandoned";
 
 /// One call: `echo(1: i64 id, 2: i64 work_ms)`, which returns the id.
 #[derive(Clone, Copy, Debug)]
@@ -38,11 +39,11 @@ struct Call {
     id: u64,
     work_ms: u64,
     is_oneway: bool,
-    /// The client hangs up after this.
-    give_up: Duration,
+    /// The client disconnects after this time.
+    give_up/*=>cancel_after*/: Duration,
 }
 
-/// Fields with 64 bits each, by their ids.
+/// Encodes a struct of `i64` fields, given as (field ID, value).
 fn numbers(fields: &[(u8, u64)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (id, value) in fields {
@@ -53,14 +54,14 @@ fn numbers(fields: &[(u8, u64)]) -> Vec<u8> {
     out
 }
 
-/// The number at a place in such a struct.
-fn number(body: &[u8], place: usize) -> Option<u64> {
-    let at = place * 11 + 3;
+/// Returns the field at `index` in a struct that `numbers` encoded.
+fn number(body: &[u8], index: usize) -> Option<u64> {
+    let at = index * 11 + 3;
     Some(u64::from_be_bytes(body.get(at..at + 8)?.try_into().ok()?))
 }
 
-/// Takes messages out of one direction of a connection.
-struct Reading {
+/// Decodes the messages of one direction of a connection.
+struct Reading/*=>MessageReader*/ {
     messages: Messages,
     buffer: BytesMut,
 }
@@ -70,7 +71,7 @@ impl Reading {
         Reading { messages: Messages::new(Transport::Framed, Limits::default()), buffer: BytesMut::new() }
     }
 
-    /// The next message; `None` when the other end has hung up.
+    /// Returns the next message, or `None` if the peer has closed the connection.
     async fn next(&mut self, io: &mut (impl AsyncRead + Unpin)) -> Result<Option<bytes::Bytes>> {
         loop {
             match self.messages.next(&mut self.buffer) {
@@ -83,7 +84,7 @@ impl Reading {
     }
 }
 
-/// Serves as an instance on the simulated host it is called on; `name` is how the history knows it.
+/// Runs an instance on the current simulated host. `name` identifies it in the history.
 pub async fn instance(history: History, name: String) -> Result<()> {
     let listener = turmoil::net::TcpListener::bind((IpAddr::from([0, 0, 0, 0]), PORT)).await?;
     loop {
@@ -92,7 +93,7 @@ pub async fn instance(history: History, name: String) -> Result<()> {
     }
 }
 
-/// Notes each call as run, thinks for a while and sends its id back.
+/// Records each call as run, waits for its work time, and returns its ID.
 async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStream) -> Result<()> {
     let mut reading = Reading::new();
     while let Some(message) = reading.next(&mut stream).await? {
@@ -115,7 +116,7 @@ async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStre
     Ok(())
 }
 
-/// What came of a call, and whether its connection goes on.
+/// Makes a call. Returns its history entry, and whether the connection is still usable.
 async fn call(io: &mut SimTcp, reading: &mut Reading, call: Call) -> (What, bool) {
     let Call { id, .. } = call;
     let unknown = |error: String| (What::CallUnknown { call: id, error }, false);
@@ -135,10 +136,10 @@ async fn exchange(io: &mut SimTcp, reading: &mut Reading, call: Call) -> Result<
     if is_oneway {
         return Ok(What::CallUnknown { call: id, error: ONEWAY.into() });
     }
-    let answer = reading.next(io).await?.context("the node has hung up")?;
+    let answer = reading.next(io).await?.context("the node closed the connection")?;
     let (head, body) = Head::split(&answer)?;
     if head.kind == MessageType::Reply {
-        anyhow::ensure!(number(&body, 0) == Some(id), "the answer of another call");
+        anyhow::ensure!(number(&body, 0) == Some(id), "the response of another call");
         return Ok(What::CallOk { call: id });
     }
     let error = Exception::read(head.protocol, &body)?.message;
@@ -147,7 +148,7 @@ async fn exchange(io: &mut SimTcp, reading: &mut Reading, call: Call) -> Result<
     Ok(if has_not_run { What::CallFail { call: id, error } } else { What::CallUnknown { call: id, error } })
 }
 
-/// Calls through one node after the other until the storm is over.
+/// Makes calls through each node in turn until the storm ends.
 pub(super) async fn caller(shared: Shared) {
     let who = "thrift-caller";
     let mut rng = shared.rng(45);
@@ -163,7 +164,7 @@ pub(super) async fn caller(shared: Shared) {
         };
         let mut reading = Reading::new();
         for _ in 0..rng.random_range(5..40) {
-            // Nobody waits for a call that begins later.
+            // The drain phase would not wait for a call that begins after the storm.
             if shared.phase() != Phase::Storm {
                 break;
             }
@@ -178,10 +179,10 @@ pub(super) async fn caller(shared: Shared) {
             shared
                 .history
                 .add(who, What::CallInvoke { call: id, idempotent: false, work_ms: next.work_ms, timeout_ms: 0 });
-            let (what, goes_on) = call(&mut io, &mut reading, next).await;
+            let (what, is_usable) = call(&mut io, &mut reading, next).await;
             shared.history.add(who, what);
             shared.open.fetch_sub(1, Ordering::Relaxed);
-            if !goes_on {
+            if !is_usable {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..60))).await;
@@ -192,7 +193,7 @@ pub(super) async fn caller(shared: Shared) {
 
 /// Registers the instances, each through another node, so that they have different homes.
 pub(super) async fn register(shared: Shared, instances: Vec<IpAddr>) {
-    let speaks = ThriftInstance {
+    let wire_format = ThriftInstance {
         protocol: ThriftProtocol::Binary.into(),
         transport: ThriftTransport::Framed.into(),
         ..ThriftInstance::default()
@@ -201,7 +202,7 @@ pub(super) async fn register(shared: Shared, instances: Vec<IpAddr>) {
         let client = shared.connect_surely(if shared.one_home { 0 } else { number }).await;
         let service = format!("thrift:{SERVICE}");
         let address = format!("{instance}:{PORT}");
-        let builder = client.services().instance(&service, &address).thrift(speaks.clone()).ttl(Duration::ZERO);
+        let builder = client.services().instance(&service, &address).thrift(wire_format.clone()).ttl(Duration::ZERO);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register a Thrift instance again");
             tokio::time::sleep(AGAIN).await;

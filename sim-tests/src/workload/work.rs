@@ -1,4 +1,5 @@
-//! Publishers that wait until the group has handled their events, and one that has no session and repeats itself.
+//! A publisher that waits until the group has handled its events, and one that relies on deduplication to resend
+//! safely.
 
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ use super::publish::{answer, invoke, noted, of_event};
 use super::{AGAIN, Phase, Shared, TOPIC, event};
 use crate::history::What;
 
-/// How long a batch is tried; longer than any fault lasts.
+/// How long a batch is retried; longer than any fault lasts.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the group is waited for; it has all once the faults are over.
+/// How long a publish waits for the group, which catches up once the faults have ended.
 const HANDLED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A producer whose receipts come when the group has handled its events.
@@ -54,7 +55,7 @@ pub(super) async fn waiting(shared: Shared, number: usize) {
     std::future::pending().await
 }
 
-fn told(shared: &Shared, who: &str, id: u64, receipt: &EventReceipt) {
+fn told/*=>record_handled*/(shared: &Shared, who: &str, id: u64, receipt: &EventReceipt) {
     let partition = receipt.partition;
     let offset = receipt.offset.unwrap_or(u64::MAX);
     if receipt.batch.ack() == Ack::Handled {
@@ -63,7 +64,8 @@ fn told(shared: &Shared, who: &str, id: u64, receipt: &EventReceipt) {
     }
 }
 
-/// Each event is sent, through any node, until it has a receipt, and now and then once more: its id tells that it is the same.
+/// Resends each event through any node until it has a receipt, and sometimes once more. The topic deduplicates by event
+/// ID.
 pub(super) async fn repeating(shared: Shared) {
     const WHO: &str = "repeating";
     let mut rng = shared.rng(50);
@@ -82,7 +84,7 @@ pub(super) async fn repeating(shared: Shared) {
     std::future::pending().await
 }
 
-async fn surely(shared: &Shared, event: &Event, mut node: usize) -> weft_sdk::Receipt {
+async fn surely/*=>publish_with_retry*/(shared: &Shared, event: &Event, mut node: usize) -> weft_sdk::Receipt {
     loop {
         let client = shared.connect_surely(node).await;
         if let Ok(mut results) = client.publish(TOPIC, vec![event.clone()], Ack::Committed).await

@@ -1,5 +1,5 @@
-//! A token that is revoked while streams are open: they end at every node that hears of it, also while another one is dead, and a node
-//! that is cut off brings its holder nothing new.
+//! Token revocation with open streams. The streams end on every node that learns of it, even while another node is
+//! down. A partitioned node delivers no new events to the token's holder.
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -10,27 +10,27 @@ use weft_sim::workload::{Phase, Shared};
 use super::scenarios::{conduct, ms, plan, seeds};
 
 const TOPIC: &str = "orders";
-/// How long a node is away, in milliseconds, and when it has met the others again at the latest.
+/// A node's downtime, and the latest time by which it has rejoined, in milliseconds.
 const AWAY_MS: u64 = 4_000;
 const BACK_MS: u64 = AWAY_MS + 15_000;
-/// Within which time a revocation ends streams where it is heard of.
+/// The time within which a node that knows of a revocation must end the token's streams.
 const REVOKED_MS: u64 = 1_000;
 
-/// The node that does not hear of the revocation at once.
+/// The node that does not learn of the revocation immediately.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Away {
-    Nobody,
+enum Away/*=>UnreachableNode*/ {
+    Nobody/*=>None*/,
     CutOff(usize),
     Dead(usize),
 }
 
-/// How an observer has ended: when, and which events it has seen.
+/// When an observer ended, and the events that it had received.
 struct Ended {
     at: Instant,
     seen: Vec<String>,
 }
 
-/// Observes through one node until its token is not taken any more. `began` hears of the first event.
+/// Observes through one node until the token is rejected. Signals `began` for each event.
 async fn observe(shared: Shared, node: usize, token: Token, began: mpsc::Sender<()>) -> Ended {
     let mut seen = Vec::new();
     loop {
@@ -39,7 +39,7 @@ async fn observe(shared: Shared, node: usize, token: Token, began: mpsc::Sender<
             let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
             while let Some(observed) = observer.next().await? {
                 seen.push(observed.event()?.id);
-                // Whoever waits for the beginning may have heard enough.
+                // The receiver only waits for the first few signals.
                 let _ = began.try_send(());
             }
             Ok::<(), Error>(())
@@ -51,7 +51,7 @@ async fn observe(shared: Shared, node: usize, token: Token, began: mpsc::Sender<
     }
 }
 
-/// Publishes one event, however long the partition's owner is away.
+/// Publishes one event, and waits out any downtime of the shard leader.
 async fn publish(client: &Client, id: &str) -> anyhow::Result<()> {
     let producer = loop {
         match client.producer(TOPIC).linger(ms(0)).timeout(ms(60_000)).open().await {
@@ -65,7 +65,7 @@ async fn publish(client: &Client, id: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ends the token once it does not count any more, whatever the registry goes through.
+/// Revokes a token, and retries through registry failovers.
 async fn revoke(client: &Client, id: &str) {
     while let Err(error) = client.access().revoke_token(id, false).await {
         if error.code() == ErrorCode::NotFound {
@@ -93,7 +93,7 @@ async fn client(shared: Shared, away: Away) -> turmoil::Result {
         timeout(ms(20_000), all_began.recv()).await?;
     }
     shared.phase.send_replace(Phase::Storm);
-    // The node is away by then, if one is to be.
+    // Wait until the plan's fault, if any, has begun.
     sleep(ms(1_000)).await;
     revoke(&admin, &id).await;
     let revoked = Instant::now();
@@ -104,23 +104,23 @@ async fn client(shared: Shared, away: Away) -> turmoil::Result {
         let is_cut_off = away == Away::CutOff(node);
         let max = ms(if is_cut_off || away == Away::Dead(node) { BACK_MS } else { REVOKED_MS });
         if took > max {
-            return Err(format!("node {node}: a revoked token was good for {took:?} more").into());
+            return Err(format!("node {node}: a revoked token stayed valid for {took:?} more").into());
         }
-        assert!(!is_cut_off || !seen.iter().any(|id| id == "late"), "what is new came through a node that is cut off");
+        assert!(!is_cut_off || !seen.iter().any(|id| id == "late"), "a partitioned node delivered a new event");
     }
     Ok(())
 }
 
 #[test]
-fn a_revoked_token_ends_what_is_open_at_every_node() {
+fn revocation_ends_open_streams_on_every_node() {
     for seed in seeds([161, 162]) {
         conduct(Plan { guarded: true, ..plan(seed, ms(10_000), Vec::new()) }, |shared| client(shared, Away::Nobody));
     }
 }
 
-/// One of them leads the registry, and one owns the partition.
+/// Kills each node in turn, which covers both the registry's leader and the partition's.
 #[test]
-fn a_revoked_token_ends_what_is_open_after_a_failover() {
+fn revocation_ends_open_streams_after_failover() {
     let without = |seed, node| {
         let faults = vec![(ms(500), Fault::Kill { node, away: ms(AWAY_MS) })];
         Plan { guarded: true, ..plan(seed, ms(10_000), faults) }
@@ -131,7 +131,7 @@ fn a_revoked_token_ends_what_is_open_after_a_failover() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_brings_nothing_new_to_a_revoked_token() {
+fn partitioned_node_delivers_no_new_events_to_revoked_token() {
     for seed in seeds([163, 164]) {
         let fault = Fault::Partition { side: vec![2], clients: false, lasts: ms(AWAY_MS) };
         let parted = Plan { guarded: true, ..plan(seed, ms(10_000), vec![(ms(500), fault)]) };
@@ -139,11 +139,11 @@ fn a_node_that_is_cut_off_brings_nothing_new_to_a_revoked_token() {
     }
 }
 
-/// As it must: one node does not hear of the revocation, and the client expects that all do.
+/// Negative test: one node misses the revocation, while the client expects every node to apply it.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-#[should_panic(expected = "a revoked token was good for")]
-fn it_breaks_when_a_revocation_does_not_come_to_a_node() {
+#[should_panic(expected = "a revoked token stayed valid for")]
+fn check_fails_if_a_node_misses_the_revocation() {
     let fault = Fault::Partition { side: vec![2], clients: false, lasts: ms(3 * AWAY_MS) };
     let parted = Plan { guarded: true, ..plan(163, ms(10_000), vec![(ms(500), fault)]) };
     conduct(parted, |shared| client(shared, Away::Nobody));

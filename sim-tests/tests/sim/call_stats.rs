@@ -1,4 +1,4 @@
-//! Call statistics and taps cover three nodes and an edge node, whichever of them is asked.
+//! Call statistics and taps cover three nodes and an edge node, whichever of them is queried.
 
 use std::collections::BTreeMap;
 

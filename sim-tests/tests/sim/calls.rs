@@ -1,4 +1,4 @@
-//! Calls under chosen faults. That each has one honest outcome is checked in every run (P8); here is what else must hold.
+//! Calls under chosen faults. Every run checks P8; these tests also check latency, cancellation and availability.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use weft_sim::workload::calls::{LONG_WORK_MS, NOT_TAKEN};
 
 use super::scenarios::{ms, noted, plan, seeds, sound};
 
-/// One call as the history tells it; times in simulated time.
+/// One call, reconstructed from the history. Times are simulated.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Call {
     pub(crate) who: String,
@@ -54,22 +54,22 @@ pub(crate) fn calls(verdict: &Verdict) -> Vec<Call> {
     calls.into_values().collect()
 }
 
-/// Calls that were answered by an instance between two times.
+/// Counts the successful calls that an instance ran between two times.
 pub(crate) fn answered_by(calls: &[Call], instance: &str, from: Duration, to: Duration) -> usize {
     let ran = |call: &&Call| call.ran.iter().any(|(at, name)| name == instance && *at > from && *at < to);
     calls.iter().filter(|call| call.answered).filter(ran).count()
 }
 
-/// A run in which little happens beside the calls.
+/// Runs a plan without idempotent producers, so that calls are the main load.
 fn run(plan: Plan) -> Verdict {
     sound(Plan { producers: 0, ..plan })
 }
 
 #[test]
-fn a_calm_cluster_answers_every_call_in_time_and_tells_instances_when_nobody_waits() {
+fn healthy_cluster_serves_calls_and_propagates_cancellation() {
     let calls = calls(&run(Plan::calm(11)));
     let (long, short): (Vec<Call>, Vec<Call>) = calls.into_iter().partition(|call| call.work_ms == LONG_WORK_MS);
-    // The first come before the service is registered.
+    // The first calls arrive before the service is registered.
     let known = short.iter().skip_while(|call| call.error.contains("UnknownService")).collect::<Vec<_>>();
     assert!(known.len() > 40, "{} calls", known.len());
     for call in known {
@@ -77,43 +77,43 @@ fn a_calm_cluster_answers_every_call_in_time_and_tells_instances_when_nobody_wai
     }
     let long: Vec<Call> = long.into_iter().filter(|call| !call.ran.is_empty()).collect();
     assert!(long.iter().any(|call| call.error.contains("Deadline")), "a deadline has passed: {long:?}");
-    assert!(long.iter().any(|call| call.error.contains("given up")), "a call was given up: {long:?}");
+    assert!(long.iter().any(|call| call.error.contains("abandoned")), "a call was abandoned: {long:?}");
     for call in &long {
         assert!(call.took() < ms(400), "its deadline holds over two hops: {call:?}");
-        let cancelled = call.cancelled.expect("its instance is told that nobody waits");
+        let cancelled = call.cancelled.expect("the instance sees the cancellation");
         assert!(cancelled < call.ended.expect("an outcome") + ms(300), "{call:?}");
     }
 }
 
 #[test]
-fn instances_of_a_dead_home_are_called_again_while_it_is_away() {
+fn instances_are_called_again_while_their_home_node_is_down() {
     // The first instance is registered through the first node.
     let faults = vec![(ms(3_000), Fault::Kill { node: 0, away: ms(9_000) })];
     let verdict = run(plan(12, ms(13_000), faults));
-    let killed = noted(&verdict, "Kill").expect("the kill was noted");
+    let killed = noted(&verdict, "Kill").expect("the kill was recorded");
     let calls = calls(&verdict);
     assert!(answered_by(&calls, "i1", killed - ms(2_000), killed) > 5);
-    assert!(answered_by(&calls, "i2", killed + ms(300), killed + ms(4_000)) > 5, "the other one goes on");
+    assert!(answered_by(&calls, "i2", killed + ms(300), killed + ms(4_000)) > 5, "the other instance keeps serving");
     assert!(answered_by(&calls, "i1", killed + ms(5_000), killed + ms(9_000)) > 5, "it has found another home");
 }
 
 #[test]
-fn an_instance_that_flaps_is_left_alone_and_found_again() {
+fn flapping_instance_is_avoided_until_it_recovers() {
     let away = ms(2_000);
     let flap = |at| (ms(at), Fault::Instance { instance: 0, away });
     let verdict = run(plan(13, ms(13_000), vec![flap(2_000), flap(6_000)]));
-    let killed = noted(&verdict, "Instance").expect("it was noted");
+    let killed = noted(&verdict, "Instance").expect("the fault was recorded");
     let calls = calls(&verdict);
     let after = killed + ms(200);
     let back = killed + away;
     assert!(answered_by(&calls, "i2", after, back) > 10);
     let refused = |call: &&Call| call.invoked > after && call.invoked < back && call.error.contains("Unreachable");
-    assert_eq!(calls.iter().filter(refused).count(), 0, "calls go to the instance that lives");
+    assert_eq!(calls.iter().filter(refused).count(), 0, "calls go to the healthy instance");
     assert!(answered_by(&calls, "i1", killed + ms(9_000), killed + ms(11_000)) > 5, "it is called again");
 }
 
 #[test]
-fn calls_over_a_link_that_is_cut_end_and_others_go_on() {
+fn calls_over_a_cut_link_meet_their_deadline_and_others_succeed() {
     let mut with_deadline = 0;
     let mut answered = 0;
     for seed in seeds([14, 24, 34]) {
@@ -121,7 +121,7 @@ fn calls_over_a_link_that_is_cut_end_and_others_go_on() {
         let faults = vec![(ms(3_000), Fault::Partition { side: vec![0], clients: false, lasts: ms(4_000) })];
         let verdict = run(plan(seed, ms(8_000), faults));
         let calls = calls(&verdict);
-        let cut = noted(&verdict, "Partition").expect("it was noted");
+        let cut = noted(&verdict, "Partition").expect("the fault was recorded");
         let during = |call: &&Call| call.invoked > cut && call.invoked < cut + ms(4_000) && call.timeout_ms > 0;
         for call in calls.iter().filter(during) {
             assert!(call.took() < ms(call.timeout_ms + 200), "the client's node keeps the deadline: {call:?}");
@@ -133,13 +133,13 @@ fn calls_over_a_link_that_is_cut_end_and_others_go_on() {
     assert!(answered > 5, "{answered} calls were answered by the other instance");
 }
 
-/// All instances have the home that dies; the registry's leader finds them another one meanwhile.
+/// The node that dies is the home of all instances. Calls wait while the registry's leader assigns new home nodes.
 #[test]
-fn calls_wait_while_the_instances_of_a_dead_home_get_another() {
+fn calls_wait_for_instances_to_get_a_new_home_node() {
     for seed in seeds([15, 16, 18]) {
         let faults = vec![(ms(3_000), Fault::Kill { node: 0, away: ms(2_000) })];
         let verdict = run(Plan { one_home: true, ..plan(seed, ms(8_000), faults) });
-        let killed = noted(&verdict, "Kill").expect("it was noted");
+        let killed = noted(&verdict, "Kill").expect("the fault was recorded");
         let calls = calls(&verdict);
         let after: Vec<&Call> = calls.iter().filter(|call| call.invoked > killed).collect();
         let waited = |call: &Call| call.timeout_ms > 0 && call.took() >= ms(call.timeout_ms);
@@ -156,9 +156,9 @@ fn calls_wait_while_the_instances_of_a_dead_home_get_another() {
     }
 }
 
-/// Each node is stopped in order and started again, the instances' homes too.
+/// Each node is restarted gracefully, including the instances' home nodes.
 #[test]
-fn a_rolling_restart_costs_no_call() {
+fn rolling_restart_fails_no_call() {
     let stop = |node| (ms(3_000 + 5_000 * node as u64), Fault::Stop { node });
     let verdict = run(plan(17, ms(18_000), vec![stop(0), stop(1), stop(2)]));
     let first = noted(&verdict, "Stop").expect("it was noted");
@@ -167,11 +167,11 @@ fn a_rolling_restart_costs_no_call() {
     }
     let calls = calls(&verdict);
     let short = |call: &&Call| call.invoked > first && call.work_ms != LONG_WORK_MS;
-    // GOAWAY says so in these words or those.
+    // A GOAWAY appears with one of these error texts.
     let not_taken = [NOT_TAKEN, "NO_ERROR", "not a result of an error"];
     let failed = |call: &&Call| !call.answered && !not_taken.iter().any(|text| call.error.contains(text));
-    assert_eq!(calls.iter().filter(short).find(failed), None, "it was under way, or came to a node that stays");
+    assert_eq!(calls.iter().filter(short).find(failed), None, "calls in flight and calls to other nodes succeed");
     for instance in ["i1", "i2"] {
-        assert!(answered_by(&calls, instance, first, first + ms(15_000)) > 50, "{instance} goes on");
+        assert!(answered_by(&calls, instance, first, first + ms(15_000)) > 50, "{instance} keeps serving");
     }
 }

@@ -1,11 +1,11 @@
-//! Commands of the registry while its leaders die: a client whose own node lives sees none of it.
+//! Registry commands during leader failovers. A client whose own node stays up sees no errors.
 
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, Shared};
 
 use super::scenarios::{conduct, ms, plan, seeds};
 
-/// Topics that are made, one after the other.
+/// The number of topics, which are created sequentially.
 const TOPICS: usize = 400;
 
 async fn client(shared: Shared) -> turmoil::Result {
@@ -23,7 +23,7 @@ async fn client(shared: Shared) -> turmoil::Result {
 }
 
 #[test]
-fn topics_are_made_once_while_the_registrys_leaders_die() {
+fn creates_each_topic_once_through_registry_failovers() {
     for seed in seeds([191, 192, 193]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(900) });
         let faults =

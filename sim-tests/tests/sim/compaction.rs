@@ -1,5 +1,5 @@
-//! A topic that keeps each key's newest event, while its owners die: whoever reads it, through whatever node, finds the newest value of
-//! each key, in order. In the end all disks hold the same events, and none of keys that are gone.
+//! Log compaction during leader failovers. A reader on any node finds the newest value of each key, in order. In the
+//! end all disks hold the same events, and none of deleted keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,20 +21,21 @@ use super::scenarios::{conduct_then, ms, plan, seeds};
 const TOPIC: &str = "prices";
 const GROUP: &str = "late";
 const PARTITIONS: u32 = 2;
-/// Keys whose value changes again and again, and keys that are gone after this event.
+/// The number of keys that are overwritten repeatedly, and of keys that are deleted after `DELETE_AFTER` events.
 const KEYS: u64 = 20;
-const GONE: u64 = 5;
-const GONE_AFTER: u64 = 100;
+const GONE/*=>DELETED_KEYS*/: u64 = 5;
+const GONE_AFTER/*=>DELETE_AFTER*/: u64 = 100;
 const EVENTS: u64 = 1_200;
 const EVENT_BYTES: usize = 1 << 10;
 const PAUSE: Duration = ms(5);
-/// What is left of a partition: the segment that grows, one that does not yet, and some keys. Many times as much has come.
+/// The most that a compacted partition retains: the active segment, one more segment, and some keys. The test publishes
+/// many times this.
 const LEFT_BYTES: u64 = 160 << 10;
-/// Several checkpoints: what was let go has left the disks.
+/// Long enough for several checkpoints, after which compacted data is deleted from the disks.
 const REST: Duration = ms(25_000);
 
-/// What somebody knows after reading: the last value of each key; `None`: the key is gone.
-type Known = BTreeMap<Bytes, Option<u64>>;
+/// A reader's view: the last value of each key, or `None` if the key is deleted.
+type Known/*=>LatestValues*/ = BTreeMap<Bytes, Option<u64>>;
 
 fn event(key: String, number: u64) -> Event {
     let mut data = vec![0; EVENT_BYTES];
@@ -47,13 +48,13 @@ fn learn(known: &mut Known, event: &Event) {
     known.insert(event.key.clone(), value);
 }
 
-/// The keys that stay. Tombstones are kept for so short that a reader may miss them.
+/// Returns only the keys that are never deleted. Tombstones expire so quickly that a reader may miss them.
 fn values(known: &Known) -> BTreeMap<Bytes, u64> {
     let stays = known.iter().filter(|(key, _)| key.starts_with(b"k"));
     stays.filter_map(|(key, value)| Some((key.clone(), (*value)?))).collect()
 }
 
-/// What an observer knows that reads all that is held, through this node if it is there.
+/// Reads the whole topic with an observer, through `node` if it is up.
 async fn read(shared: &Shared, node: usize) -> Known {
     'again: loop {
         let client = shared.connect_surely(node).await;
@@ -77,15 +78,15 @@ async fn read(shared: &Shared, node: usize) -> Known {
     }
 }
 
-/// What a new group knows once it has had all that there is for it.
+/// Reads the whole topic with a new consumer group.
 async fn consume(client: &Client) -> Known {
     let known = Arc::new(Mutex::new(Known::new()));
     let consumer = client.subscriber(TOPIC).start(StartAt::Earliest).group(GROUP).await;
-    let mut consumer = consumer.expect("the cluster is whole");
+    let mut consumer = consumer.expect("the cluster is healthy");
     let learning = known.clone();
     let consuming = tokio::spawn(async move {
         while let Ok(delivery) = consumer.next().await {
-            learn(&mut learning.lock().expect("nobody panics with it"), &delivery.event);
+            learn(&mut learning.lock().expect("no holder panics"), &delivery.event);
             delivery.handle.ack();
         }
     });
@@ -99,11 +100,11 @@ async fn consume(client: &Client) -> Known {
         sleep(ms(200)).await;
     }
     consuming.abort();
-    let known = known.lock().expect("nobody panics with it");
+    let known = known.lock().expect("no holder panics");
     known.clone()
 }
 
-/// `tombstones`: for so many of the keys that are gone, one comes to the cluster.
+/// `tombstones` is the number of deleted keys whose tombstone is actually published.
 async fn client(shared: Shared, tombstones: u64) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     let retention = Retention { compacted: Some(true), tombstones_ms: Some(1_000), ..Retention::default() };
@@ -131,11 +132,11 @@ async fn client(shared: Shared, tombstones: u64) -> turmoil::Result {
 
     loop {
         if let Ok(topic) = client.topics().describe(TOPIC).await
-            && topic.partitions.iter().all(|place| place.bytes.is_some_and(|bytes| bytes <= LEFT_BYTES))
+            && topic.partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= LEFT_BYTES))
         {
             break;
         }
-        // Readers on their way through what goes find no less than others.
+        // A reader that runs concurrently with compaction must still find every value.
         assert_eq!(values(&read(&shared, 0).await), expected);
         sleep(ms(100)).await;
     }
@@ -153,16 +154,16 @@ fn stored(node: &Control) -> BTreeMap<(String, u64), Event> {
         if path.extension().is_none_or(|end| end != "seg") {
             continue;
         }
-        let folder = path.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
+        let partition = path.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
         let mut left = Bytes::from(node.disk.contents(&path).expect("it was just listed"));
         while !left.is_empty() {
             let header = Header::read(&left).expect("a batch");
             let batch = Batch::parse(left.split_to(header.len as usize)).expect("a whole batch");
             batch.check_body().expect("its CRC matches");
-            for (place, record) in batch.records().expect("they can be read") {
+            for (index, record) in batch.records().expect("they can be read") {
                 let event = Event::decode(record).expect("an event");
-                let twice = found.insert((folder.clone(), header.base_offset + u64::from(place)), event);
-                assert!(twice.is_none(), "{}: {} has an event that another has", node.name, path.display());
+                let twice = found.insert((partition.clone(), header.base_offset + u64::from(index)), event);
+                assert!(twice.is_none(), "{}: {} overlaps another segment", node.name, path.display());
             }
         }
     }
@@ -173,34 +174,34 @@ fn compare(cluster: &mut Cluster<'_>) {
     cluster.heal();
     let end = cluster.sim.elapsed() + REST;
     while cluster.sim.elapsed() < end {
-        cluster.tick(true).expect("the nodes go on");
+        cluster.tick(true).expect("the nodes keep running");
     }
     let first = stored(&cluster.controls[0]);
     assert!(!first.is_empty() && first.len() < EVENTS as usize / 3, "{} events are left", first.len());
     let keys: BTreeSet<&Bytes> = first.values().map(|event| &event.key).collect();
-    assert_eq!(keys.len() as u64, KEYS, "nothing is left of keys that are gone: {keys:?}");
+    assert_eq!(keys.len() as u64, KEYS, "deleted keys are removed: {keys:?}");
     for node in &cluster.controls[1..] {
         assert!(stored(node) == first, "{}: other events", node.name);
     }
 }
 
 /// The nodes are killed in turn.
-fn dying(seed: u64) -> Plan {
+fn dying/*=>rolling_kills*/(seed: u64) -> Plan {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     plan(seed, ms(9_000), vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)])
 }
 
 #[test]
-fn the_newest_value_of_each_key_stays_while_owners_die() {
+fn keeps_newest_value_per_key_through_failovers() {
     for seed in seeds([183, 184]) {
         conduct_then(dying(seed), |shared| client(shared, GONE), compare);
     }
 }
 
-/// As it must: the value of a key that is gone stays on the disks.
+/// Negative test: without its tombstone, a key's value stays on the disks.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-#[should_panic(expected = "nothing is left of keys that are gone")]
-fn it_breaks_when_a_tombstone_is_lost() {
+#[should_panic(expected = "deleted keys are removed")]
+fn check_fails_if_a_tombstone_is_lost() {
     conduct_then(dying(183), |shared| client(shared, GONE - 1), compare);
 }

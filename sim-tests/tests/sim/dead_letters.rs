@@ -180,7 +180,7 @@ fn a_retried_copy_survives_a_failover_and_can_be_parked_again() {
     });
 }
 
-/// A client whose connections break, without any farewell, when `crash` is cancelled.
+/// Returns a client whose connections break abruptly when `crash` is cancelled.
 async fn mortal_client(shared: &Shared, crash: &CancellationToken) -> Result<Client, weft_sdk::Error> {
     let crash = crash.clone();
     let connector = Connector::new(move |address: String| {

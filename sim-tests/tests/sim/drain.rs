@@ -1,4 +1,4 @@
-//! Nodes that are drained: what they hold moves to the others under load, also when something goes wrong meanwhile.
+//! Draining a node under load moves its replicas and instances to the other nodes, even during faults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use weft_sim::run::Verdict;
 
 use crate::scenarios::{longest_gap, ms, noted, plan, seeds, sound};
 
-/// Four nodes under load; n1, which founds the cluster and is a home of instances, is drained after 2 s.
+/// Runs four nodes under load, and after 2 s drains n1, a bootstrap node that is the home of the instances.
 fn drained(load: Plan) -> Verdict {
     let seed = load.seed;
     let mut faults = vec![(ms(2_000), Fault::Drain { node: 0 })];
     faults.extend(load.faults);
     let verdict = sound(Plan { nodes: 4, shards: 8, partitions: 6, one_home: true, faults, ..load });
-    assert!(noted(&verdict, "n1 holds nothing any more").is_some(), "seed {seed}: the drain ends");
+    assert!(noted(&verdict, "n1 is drained").is_some(), "seed {seed}: the drain ends");
     let mut owners: BTreeMap<u32, (u64, &str)> = BTreeMap::new();
     for entry in &verdict.history {
         if let What::Owner { shard, owner, epoch, .. } = &entry.what {
@@ -27,14 +27,14 @@ fn drained(load: Plan) -> Verdict {
     verdict
 }
 
-/// P10: clients go on as if nothing had happened.
+/// P10: clients do not notice the drain.
 #[test]
-fn a_drain_costs_no_publish_and_no_call() {
+fn drain_fails_no_publish_or_call() {
     for seed in seeds([111, 112]) {
         let verdict = drained(plan(seed, ms(12_000), Vec::new()));
         let began = noted(&verdict, "Drain").expect("it begins");
         let gap = longest_gap(&verdict, began);
-        assert!(gap < ms(1_000), "seed {seed}: a hand-over is no failover: {gap:?}");
+        assert!(gap < ms(1_000), "seed {seed}: a leadership transfer must be faster than a failover: {gap:?}");
         let mut since = verdict.history.iter().filter(|entry| Duration::from_micros(entry.at_us) >= began);
         let failed = since.find(|entry| {
             matches!(entry.what, What::PublishFail { .. } | What::PublishUnknown { .. } | What::CallFail { .. })
@@ -43,11 +43,11 @@ fn a_drain_costs_no_publish_and_no_call() {
     }
 }
 
-/// Nothing is lost and nothing doubled, and the drain ends, whoever dies meanwhile: one that takes replicas over, the one that
-/// gives them away, or all at once.
+/// The drain completes without loss or duplicates, whether the fault hits a receiving node, the draining node, or all
+/// nodes.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn a_drain_ends_although_nodes_die_meanwhile() {
+fn drain_completes_despite_node_failures() {
     let cases = [
         (113, Fault::Kill { node: 3, away: ms(2_000) }),
         (114, Fault::Kill { node: 0, away: ms(2_000) }),

@@ -1,4 +1,4 @@
-//! Edge nodes: clients connect to them as to any other, and they hold nothing that could be lost.
+//! Edge nodes serve clients like any other node, but hold no replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use weft_sim::workload::{Phase, Shared};
 use crate::instances::{Answer, channel, connect};
 use crate::scenarios::{conduct, ms, noted, plan, seeds, sound};
 
-/// One joins; then a node that holds replicas is away for so long that its place would go to another, and the edge node dies, too.
+/// An edge node joins. Then a core node is down for long enough to be replaced, and the edge node crashes too.
 #[test]
 fn an_edge_node_serves_clients_and_owns_nothing() {
     for seed in seeds([131, 132]) {
@@ -41,23 +41,23 @@ fn an_edge_node_serves_clients_and_owns_nothing() {
 
 /// Nodes that hold replicas. All others are edge nodes.
 const CORES: usize = 3;
-/// For how long nothing happens while it is counted what that costs.
+/// The length of an idle period during which traffic is measured.
 const REST: Duration = ms(5_000);
-/// Bytes in a second that core nodes send and receive for an edge node at rest.
+/// The maximum bytes per second that core nodes exchange with one idle edge node.
 const EDGE_BYTES_MAX: i64 = 400;
 const TOPIC: &str = "clicks";
-/// When the home of an instance, some other edge nodes and a core node die, after the first edge node has joined.
+/// When an instance's home node, other edge nodes and a core node are killed, counted from the first edge node's join.
 const DEATHS: Duration = ms(15_000);
 const HOME: usize = CORES;
 const DEAD: [usize; 5] = [HOME, 6, 9, 12, 15];
-/// Hosts of edge nodes. The last one has all that are more.
+/// The number of hosts for edge nodes. All further edge nodes share the last host.
 const HOSTS: usize = 14;
-/// An edge node that lives.
+/// An edge node that is never killed.
 const STAYS: usize = CORES + 1;
-/// Many times what anything takes.
+/// Far longer than any step should take.
 const TIMEOUT: Duration = ms(15_000);
 
-/// Publishes an event through one node, again until it is stored; how long that took.
+/// Publishes an event through one node, and retries until it is stored. Returns the time taken.
 async fn publish(when: &str, server: &str) -> Duration {
     let began = Instant::now();
     let events = vec![weft_sdk::event(format!("{when} {server}"), "x")];
@@ -75,7 +75,7 @@ async fn stored(server: &str, request: &PublishRequest) -> Answer<bool> {
     Ok(response.results.iter().all(|result| matches!(result.result, Some(Published::Receipt(_)))))
 }
 
-/// Calls the service through one node until it is answered; how long that took.
+/// Calls the service through one node until a call succeeds. Returns the time taken.
 async fn call(server: &str) -> Duration {
     let began = Instant::now();
     loop {
@@ -85,18 +85,19 @@ async fn call(server: &str) -> Duration {
                 return began.elapsed();
             }
         }
-        assert!(began.elapsed() < TIMEOUT, "nobody answers through {server}");
+        assert!(began.elapsed() < TIMEOUT, "no call succeeds through {server}");
         sleep(ms(50)).await;
     }
 }
 
-/// Waits until each edge node has one link, and the others those with each other and with the edge nodes that follow them.
+/// Waits until each edge node has one link, and core nodes link only to each other and to the edge nodes that follow
+/// them.
 async fn at_rest(shared: &Shared) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        // A node may be away.
-        let asked = (0..shared.servers.len()).map(|node| timeout(ms(1_000), shared.gauge(node, "weft_link_open")));
-        let links = join_all(asked).await.into_iter();
+        // A node may be down.
+        let queries = (0..shared.servers.len()).map(|node| timeout(ms(1_000), shared.gauge(node, "weft_link_open")));
+        let links = join_all(queries).await.into_iter();
         let links: Vec<i64> = links.map(|links| links.ok().and_then(Result::ok).unwrap_or(-1)).collect();
         let (cores, edges) = links.split_at(CORES);
         let of_cores = (CORES * (CORES - 1) + edges.len()) as i64;
@@ -108,9 +109,10 @@ async fn at_rest(shared: &Shared) -> anyhow::Result<()> {
     }
 }
 
-/// What the core nodes do together while nothing happens: bytes on their links in a second, and proposals in all. The median of
-/// five rests: they have work of their own now and then, and the counters of a link go when its peer is forgotten.
-async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
+/// Measures the idle core nodes together: link bytes per second, and total proposals. Returns the median of five
+/// periods, because the nodes do occasional background work, and a link's counters are removed when its peer is
+/// forgotten.
+async fn paid/*=>idle_cost*/(shared: &Shared) -> anyhow::Result<(i64, i64)> {
     let counted = async || {
         let mut bytes = 0;
         let mut proposals = 0;
@@ -129,12 +131,12 @@ async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
         *rest = ((after.0 - before.0) / REST.as_secs() as i64, after.1 - before.1);
         before = after;
     }
-    println!("bytes in a second, and proposals: {rests:?}");
+    println!("bytes per second, and proposals: {rests:?}");
     rests.sort_unstable();
     Ok(rests[2])
 }
 
-/// Waits until an edge node has brought events with all of these keys.
+/// Observes through an edge node until events with all these keys have arrived.
 async fn observe(shared: Shared, mut keys: BTreeSet<String>) -> anyhow::Result<()> {
     let client = shared.connect_surely(STAYS).await;
     let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
@@ -146,7 +148,7 @@ async fn observe(shared: Shared, mut keys: BTreeSet<String>) -> anyhow::Result<(
     Ok(())
 }
 
-async fn many(shared: Shared) -> turmoil::Result {
+async fn many/*=>exercise_edge_nodes*/(shared: Shared) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     while client.topics().create(TOPIC, 4).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
@@ -159,7 +161,7 @@ async fn many(shared: Shared) -> turmoil::Result {
     join_all(edges.iter().map(|server| publish("before", server))).await;
     at_rest(&shared).await?;
 
-    // Nobody has a link with the instance's home, nor has that one with the owners.
+    // The instance's home is an edge node, which has no link yet to the other edge nodes or to every shard leader.
     let address = format!("{}:{PORT}", turmoil::lookup(INSTANCES[0]));
     let request = RegisterInstanceRequest { service: SERVICE.into(), address, ..Default::default() };
     let registered = connect(&shared.servers[HOME]).await?.register_instance(request).await?.into_inner();
@@ -179,7 +181,7 @@ async fn many(shared: Shared) -> turmoil::Result {
     for took in join_all(alive.map(|node| publish("after", &shared.servers[node]))).await {
         assert!(took < ms(8_000), "an edge node was cut off for {took:?}");
     }
-    // Those that have died come back.
+    // The killed nodes restart.
     join_all(DEAD.map(|node| publish("after", &shared.servers[node]))).await;
     observing.await??;
     at_rest(&shared).await?;
@@ -187,13 +189,14 @@ async fn many(shared: Shared) -> turmoil::Result {
     let (bytes, proposals) = paid(&shared).await?;
     let each = (bytes - alone.0) / edges.len() as i64;
     println!("core nodes alone: {} B/s; with {} edge nodes: {bytes} B/s, {each} for each", alone.0, edges.len());
-    assert!((1..=EDGE_BYTES_MAX).contains(&each), "an edge node at rest costs {each} bytes in a second");
-    assert_eq!(proposals, 0, "edge nodes at rest have nothing written");
+    assert!((1..=EDGE_BYTES_MAX).contains(&each), "an edge node at rest costs {each} bytes per second");
+    assert_eq!(proposals, 0, "idle edge nodes cause no proposals");
     assert_eq!(shared.gauge(0, "weft_cluster_registry_voters").await?, CORES as i64);
     Ok(())
 }
 
-/// So many edge nodes join; later some of them die, and one of those that they follow.
+/// Returns a plan in which `edges` edge nodes join. Later some of them are killed, along with a core node that they
+/// follow.
 fn with_edges(edges: usize) -> Plan {
     let joins = |edge: usize| (ms(800) * edge as u32 / HOSTS as u32, Fault::Join { node: CORES + edge });
     let mut faults: Vec<(Duration, Fault)> = (0..HOSTS).map(joins).collect();
@@ -204,23 +207,23 @@ fn with_edges(edges: usize) -> Plan {
     Plan { nodes, late: edges, edges, guests, gauges: true, ..plan(161, DEATHS, faults) }
 }
 
-/// While nothing happens each has one link, and costs the voters a few pings.
+/// An idle edge node has one link, and costs the voters only a few pings.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn many_edge_nodes_cost_a_link_each_and_go_on_when_others_die() {
+fn edge_nodes_use_one_link_each_and_survive_node_failures() {
     conduct(with_edges(16), many);
 }
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn three_hundred_edge_nodes_do_so_too() {
+fn three_hundred_edge_nodes_use_one_link_each() {
     conduct(with_edges(300), many);
 }
 
-/// As it must: the first of them is started as a node like those that hold replicas.
+/// Negative test: the first edge node is started as a core node.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "open links")]
-fn it_breaks_when_one_of_them_is_no_edge_node() {
+fn check_fails_if_an_edge_node_is_a_core_node() {
     conduct(Plan { edges: 15, ..with_edges(16) }, many);
 }

@@ -1,5 +1,5 @@
-//! The observers of a node share a feed of each shard: each of them sees every event in order while owners die, one of them stands
-//! still and one leaves.
+//! The observers on a node share one feed per shard. Each sees every event in order while leaders fail, one observer
+//! stalls and one leaves.
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -12,15 +12,15 @@ use super::scenarios::{conduct, hand_over, ms, plan, seeds};
 
 const TOPIC: &str = "board";
 const EVENTS: u64 = 360;
-/// All events together are more than a shared feed holds: whoever stands still falls out of it.
+/// The events together exceed a shared feed's buffer, so a stalled observer drops out of the feed.
 const EVENT_BYTES: usize = 32 << 10;
-/// So many are seen by the one that leaves.
+/// The number of events that the leaving observer reads.
 const HALF: u64 = EVENTS / 2;
 
-/// Reads `count` events through node 0, from the first on, each where it belongs; one that has to wait for something stands
-/// still early on. Returns how many owners had stored them.
+/// Reads the first `count` events through node 0 and checks their offsets. With `waits`, it stalls early on until that
+/// is set. Returns the number of epochs in which the events were stored.
 async fn observe(shared: Shared, count: u64, mut waits: Option<watch::Receiver<bool>>) -> anyhow::Result<usize> {
-    // A connection of its own, so that nobody waits for another's credit.
+    // Use a separate connection, so that no observer is blocked by another's flow control.
     let client = shared.connect_surely(0).await;
     let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).credit(256 << 10).observe().await?;
     let mut epochs = Vec::new();
@@ -32,12 +32,12 @@ async fn observe(shared: Shared, count: u64, mut waits: Option<watch::Receiver<b
         }
         let next = timeout(ms(60_000), observer.next()).await?;
         let observed = next?.ok_or_else(|| anyhow::anyhow!("an end after {number} events"))?;
-        anyhow::ensure!(observed.offset == number, "offset {} comes in place of {number}", observed.offset);
+        anyhow::ensure!(observed.offset == number, "offset {} arrived instead of {number}", observed.offset);
         let event = observed.event()?;
         anyhow::ensure!(event.id == number.to_string(), "offset {number} has event {}", event.id);
         epochs.push(observed.epoch);
     }
-    anyhow::ensure!(epochs.is_sorted(), "epochs go on");
+    anyhow::ensure!(epochs.is_sorted(), "epochs must not decrease");
     epochs.dedup();
     Ok(epochs.len())
 }
@@ -71,15 +71,15 @@ async fn client(shared: Shared) -> turmoil::Result {
     producer.flush().await?;
     leaves.await??;
     for observer in observers {
-        assert!(observer.await?? > 1, "the owner died on the way");
+        assert!(observer.await?? > 1, "the leader changed during the read");
     }
-    // Only now does it read on, from where it stood.
+    // Let the stalled observer resume.
     stored.send_replace(true);
-    assert!(slow.await?? > 1, "it saw what several owners have stored");
+    assert!(slow.await?? > 1, "the stalled observer read events of several epochs");
     Ok(())
 }
 
-/// Waits until the observers that keep up have one feed together.
+/// Waits until the observers that keep up share one feed.
 async fn one_feed(shared: &Shared) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
@@ -93,7 +93,7 @@ async fn one_feed(shared: &Shared) -> anyhow::Result<()> {
 }
 
 #[test]
-fn observers_of_a_node_see_every_event_by_one_feed_while_owners_die() {
+fn observers_share_one_feed_through_failovers() {
     for seed in seeds([151, 152]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(4_000, 1), kill(6_500, 2)];

@@ -1,5 +1,5 @@
-//! A group and observers that want a few events of many, while owners die and nodes are cut off: they are given all that they
-//! want and nothing else, and what they pass over counts as acked (P4).
+//! Filtered groups and observers during crashes and network partitions. They receive exactly the matching events, and
+//! skipped events count as acked (P4).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,13 +16,13 @@ const GROUP: &str = "alarms";
 const FILTER: &str = "type = alarm and subject = eu/* and header.sensor";
 const PARTITIONS: u32 = 3;
 const EVENTS: u64 = 1_200;
-/// One of so many is wanted.
+/// One event in this many matches the filter.
 const WANTED_EVERY: u64 = 12;
 
-/// How often each event was given to the group, by number.
-type Given = Arc<Mutex<BTreeMap<u64, u32>>>;
-/// What an observer has seen: partition, offset, number.
-type Seen = Arc<Mutex<Vec<(u32, u64, u64)>>>;
+/// How often each event was delivered to the group, by number.
+type Given/*=>DeliveryCounts*/ = Arc<Mutex<BTreeMap<u64, u32>>>;
+/// The events that an observer received, as (partition, offset, number).
+type Seen/*=>ObservedEvents*/ = Arc<Mutex<Vec<(u32, u64, u64)>>>;
 
 fn is_wanted(number: u64) -> bool {
     number.is_multiple_of(WANTED_EVERY)
@@ -43,7 +43,7 @@ fn reading(number: u64) -> Event {
     }
 }
 
-/// Works for the group; what is given to it again after a failover is counted again.
+/// Consumes for the group. Redeliveries after a failover are counted too.
 async fn consume(shared: Shared, node: usize, given: Given) {
     loop {
         let client = shared.connect_surely(node).await;
@@ -54,7 +54,7 @@ async fn consume(shared: Shared, node: usize, given: Given) {
         };
         while let Ok(delivery) = consumer.next().await {
             let number = delivery.event.id.parse().expect("a number");
-            *given.lock().expect("nobody panics").entry(number).or_default() += 1;
+            *given.lock().expect("no holder panics").entry(number).or_default() += 1;
             sleep(ms(2)).await;
             delivery.handle.ack();
         }
@@ -64,14 +64,14 @@ async fn consume(shared: Shared, node: usize, given: Given) {
 async fn observe(shared: Shared, node: usize, seen: Seen) {
     let client = shared.connect_surely(node).await;
     loop {
-        seen.lock().expect("nobody panics").clear();
+        seen.lock().expect("no holder panics").clear();
         let Ok(mut observer) = client.subscriber(TOPIC).filter(FILTER).start(StartAt::Earliest).observe().await else {
             sleep(ms(100)).await;
             continue;
         };
         while let Ok(Some(observed)) = observer.next().await {
             let number = observed.event().expect("an event").id.parse().expect("a number");
-            seen.lock().expect("nobody panics").push((observed.partition, observed.offset, number));
+            seen.lock().expect("no holder panics").push((observed.partition, observed.offset, number));
         }
     }
 }
@@ -102,30 +102,30 @@ async fn client(shared: Shared) -> turmoil::Result {
     }
     producer.flush().await?;
 
-    // The newest events are not wanted: the cursors go on over them all the same.
+    // The newest events do not match, but the cursors must still advance past them.
     let began = Instant::now();
     let wanted = (0..EVENTS).filter(|number| is_wanted(*number)).collect::<Vec<_>>();
-    let all_seen = || seen.iter().all(|seen| seen.lock().expect("nobody panics").len() >= wanted.len());
+    let all_seen = || seen.iter().all(|seen| seen.lock().expect("no holder panics").len() >= wanted.len());
     while !group_is_done(&client).await || !all_seen() {
-        assert!(began.elapsed() < ms(60_000), "the group and the observers come to the end");
+        assert!(began.elapsed() < ms(60_000), "the group and the observers reach the end");
         sleep(ms(200)).await;
     }
-    let given = given.lock().expect("nobody panics").clone();
-    assert_eq!(given.keys().copied().collect::<Vec<_>>(), wanted, "the group was given what it wants");
+    let given = given.lock().expect("no holder panics").clone();
+    assert_eq!(given.keys().copied().collect::<Vec<_>>(), wanted, "the group received exactly the matching events");
     for seen in seen {
-        let mut seen = seen.lock().expect("nobody panics").clone();
+        let mut seen = seen.lock().expect("no holder panics").clone();
         for partition in 0..PARTITIONS {
             let offsets = seen.iter().filter(|(of, ..)| *of == partition).map(|(_, offset, _)| *offset);
             assert!(offsets.is_sorted_by(|one, next| one < next), "partition {partition} in order, each event once");
         }
         seen.sort_by_key(|(.., number)| *number);
-        assert_eq!(seen.iter().map(|(.., number)| *number).collect::<Vec<_>>(), wanted, "and so were observers");
+        assert_eq!(seen.iter().map(|(.., number)| *number).collect::<Vec<_>>(), wanted, "the observer received exactly the matching events");
     }
     Ok(())
 }
 
 #[test]
-fn filters_let_through_all_that_is_wanted_while_owners_die_and_are_cut_off() {
+fn filters_deliver_all_matches_through_crashes_and_partitions() {
     for seed in seeds([141, 142, 143]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let cut = |at, node| (ms(at), Fault::Partition { side: vec![node], clients: true, lasts: ms(2_000) });
@@ -135,7 +135,7 @@ fn filters_let_through_all_that_is_wanted_while_owners_die_and_are_cut_off() {
 }
 
 #[test]
-fn filters_let_through_all_that_is_wanted_under_random_faults() {
+fn filters_deliver_all_matches_under_random_faults() {
     for seed in seeds([1310, 1311, 1312, 1313, 1314, 1315]) {
         conduct(random(seed), client);
     }

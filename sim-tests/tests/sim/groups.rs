@@ -1,5 +1,5 @@
-//! Groups whose consumers come, go and stand still. That all is delivered, in order, is checked in every run (P4, P5);
-//! here is how soon.
+//! Groups whose consumers join, leave and stall. Every run checks complete, ordered delivery (P4, P5); these tests
+//! check its latency.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use weft_sim::workload::{Phase, Shared};
 
 use super::scenarios::{conduct, ms, noted, plan, seeds, sound};
 
-/// Long against what is waited for here.
+/// Much longer than the expected waits, so that a missed deadline cannot explain a redelivery.
 const ACK_DEADLINE: Duration = ms(10_000);
 
 fn at(entry: &Entry) -> Duration {
@@ -33,25 +33,25 @@ fn held(verdict: &Verdict, who: &str, by: Duration) -> Vec<Place> {
             _ => {}
         }
     }
-    holders.into_iter().filter(|(_, holder)| *holder == who).map(|(place, _)| place).collect()
+    holders.into_iter().filter(|(_, holder)| *holder == who).map(|(position, _)| position).collect()
 }
 
-/// How long it took after a moment until these were delivered again, the slowest of them; or until a late ack was taken.
-fn until_again(verdict: &Verdict, places: &[Place], from: Duration) -> Duration {
-    let again = |place: &Place| {
+/// Returns the longest time after `from` until one of these events was redelivered or had a late ack confirmed.
+fn until_again/*=>redelivery_time*/(verdict: &Verdict, positions: &[Place], from: Duration) -> Duration {
+    let again = |position: &Place| {
         let given = |entry: &&Entry| match entry.what {
             What::Delivered { partition, offset, .. } | What::AckOk { partition, offset, .. } => {
-                at(entry) > from && (partition, offset) == *place
+                at(entry) > from && (partition, offset) == *position
             }
             _ => false,
         };
-        at(verdict.history.iter().find(given).unwrap_or_else(|| panic!("{place:?} was not redelivered"))) - from
+        at(verdict.history.iter().find(given).unwrap_or_else(|| panic!("{position:?} was not redelivered"))) - from
     };
-    places.iter().map(again).max().unwrap_or_default()
+    positions.iter().map(again).max().unwrap_or_default()
 }
 
 #[test]
-fn what_a_consumer_that_leaves_has_not_acked_comes_again_at_once() {
+fn redelivers_unacked_events_promptly_when_consumer_leaves() {
     let group = Habits { ack_deadline: ACK_DEADLINE, leaves_per_mille: 30, forgets_per_mille: 60, ..Habits::default() };
     let verdict = sound(Plan { group, ..plan(31, ms(6_000), Vec::new()) });
     let mut left = 0;
@@ -59,14 +59,15 @@ fn what_a_consumer_that_leaves_has_not_acked_comes_again_at_once() {
     for entry in verdict.history.iter().filter(|entry| matches!(entry.what, What::Left)) {
         let held = held(&verdict, &entry.who, at(entry));
         let waited = until_again(&verdict, &held, at(entry));
-        // All others may be joining anew at that moment.
+        // All other consumers may be rejoining at that moment.
         assert!(waited < ms(1_000), "{}: {waited:?} after it left at {:?}: {held:?}", entry.who, at(entry));
-        (left, given_back) = (left + 1, given_back + held.len());
+        left += 1;
+        given_back += held.len();
     }
     assert!(left > 5 && given_back > 5, "{given_back} events of {left} consumers");
 }
 
-/// Partitions that have taken an event soon after a moment: their owners live, or have successors already.
+/// Returns the partitions that accepted an event soon after `from`, so their leader survived or was already replaced.
 fn served_after(verdict: &Verdict, from: Duration) -> BTreeSet<u32> {
     let soon = verdict.history.iter().filter(|entry| at(entry) > from + ms(200) && at(entry) < from + ms(2_000));
     let partition = |entry: &Entry| match entry.what {
@@ -76,9 +77,9 @@ fn served_after(verdict: &Verdict, from: Duration) -> BTreeSet<u32> {
     soon.filter_map(partition).collect()
 }
 
-/// The node that a consumer is connected to dies: the owners learn of it from the link.
+/// The node that a consumer is connected to fails. The shard leaders learn of it from their link to that node.
 #[test]
-fn what_a_consumer_had_through_a_dead_node_comes_again_at_once() {
+fn redelivers_promptly_when_consumers_node_fails() {
     for fault in
         [Fault::Kill { node: 0, away: ms(8_000) }, Fault::Partition { side: vec![0], clients: true, lasts: ms(8_000) }]
     {
@@ -87,30 +88,30 @@ fn what_a_consumer_had_through_a_dead_node_comes_again_at_once() {
         let verdict = sound(Plan { group, ..plan(32, ms(9_000), vec![(ms(4_000), fault.clone())]) });
         let name = if matches!(fault, Fault::Kill { .. }) { "Kill" } else { "Partition" };
         let gone = noted(&verdict, name).expect("the fault begins");
-        // What the node led itself comes when another does.
+        // Partitions that the failed node led must first elect a leader, so exclude those.
         let served = served_after(&verdict, gone);
         let mut held = held(&verdict, "consumer-0", gone);
         held.retain(|(partition, _)| served.contains(partition));
-        assert!(!held.is_empty(), "{name}: it was given events, and forgot some");
+        assert!(!held.is_empty(), "{name}: the consumer holds unacked events");
         let waited = until_again(&verdict, &held, gone);
-        // A black hole is one when gossip says so; a killed process is seen dead at once.
+        // A partitioned node counts as dead only once gossip confirms it. A killed process is detected immediately.
         assert!(waited < if name == "Kill" { ms(2_000) } else { ms(5_000) }, "{name}: {waited:?}: {held:?}");
     }
 }
 
-/// The node gives back what its consumers hold before it drains anything else.
+/// A stopping node releases its consumers' deliveries before it drains anything else.
 #[test]
-fn what_a_consumer_had_through_a_node_that_stops_comes_again_at_once() {
+fn redelivers_promptly_when_consumers_node_shuts_down() {
     let group = Habits { ack_deadline: ACK_DEADLINE, leaves_per_mille: 0, forgets_per_mille: 300, ..Habits::default() };
     let verdict = sound(Plan { group, ..plan(34, ms(6_000), vec![(ms(4_000), Fault::Stop { node: 0 })]) });
-    let told = noted(&verdict, "Stop").expect("the node is told to stop");
-    let held = held(&verdict, "consumer-0", told);
-    assert!(!held.is_empty(), "it was given events, and forgot some");
-    let waited = until_again(&verdict, &held, told);
+    let stopped = noted(&verdict, "Stop").expect("the node is stopped");
+    let held = held(&verdict, "consumer-0", stopped);
+    assert!(!held.is_empty(), "the consumer holds unacked events");
+    let waited = until_again(&verdict, &held, stopped);
     assert!(waited < ms(1_000), "{waited:?}: {held:?}");
 }
 
-/// Its members are connected to different nodes, and each shard decides for itself.
+/// The members are connected to different nodes, and each shard assigns its deliveries independently.
 #[test]
 fn members_get_the_same_share() {
     let group = Habits {
@@ -130,9 +131,9 @@ fn members_get_the_same_share() {
     }
 }
 
-/// It keeps no more than its credit, and no longer than the ack deadline.
+/// A stalled consumer holds at most its credit of events, and only until the ack deadline.
 #[test]
-fn a_consumer_that_stands_still_holds_up_its_own_events_only() {
+fn stalled_consumer_delays_only_its_own_events() {
     let group = Habits { slow: 1, leaves_per_mille: 0, forgets_per_mille: 0, ..Habits::default() };
     let verdict = sound(Plan { group, ..plan(33, ms(9_000), Vec::new()) });
     let mut stored: BTreeMap<Place, Duration> = BTreeMap::new();
@@ -153,16 +154,17 @@ fn a_consumer_that_stands_still_holds_up_its_own_events_only() {
     assert!(longest < 3 * group.ack_deadline, "{longest:?}");
 }
 
-/// Each is in the dead-letter topic once, whoever owned the two partitions meanwhile: the promises say so.
+/// The P4 checker verifies that each dead letter is stored once, although the source and destination partitions change
+/// leaders.
 #[test]
-fn what_consumers_give_up_is_parked_once_while_owners_die() {
+fn dead_letters_are_stored_once_through_failovers() {
     let group = Habits { parks_per_mille: 200, ..Habits::default() };
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     for seed in seeds([38, 39]) {
         let faults = vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)];
         let verdict = sound(Plan { group, producers: 1, ..plan(seed, ms(9_000), faults) });
         let parked = verdict.history.iter().filter(|entry| matches!(entry.what, What::Parked { .. })).count();
-        assert!(parked > 50, "{parked} events were given up");
+        assert!(parked > 50, "{parked} events were dead-lettered");
     }
 }
 
@@ -170,8 +172,8 @@ const PAUSED: &str = "paused";
 const GROUP: &str = "workers";
 const EVENTS: usize = 300;
 
-/// The data of the events that the group was given.
-type Given = Arc<Mutex<BTreeSet<String>>>;
+/// The data of the events that the group received.
+type Given/*=>ReceivedData*/ = Arc<Mutex<BTreeSet<String>>>;
 
 async fn consume(shared: Shared, given: Given) {
     loop {
@@ -182,7 +184,7 @@ async fn consume(shared: Shared, given: Given) {
         };
         while let Ok(delivery) = consumer.next().await {
             let data = String::from_utf8_lossy(&delivery.event.data).into_owned();
-            given.lock().expect("nobody panics").insert(data);
+            given.lock().expect("no holder panics").insert(data);
             delivery.handle.ack();
         }
     }
@@ -201,7 +203,7 @@ async fn pause_and_resume(shared: Shared) -> turmoil::Result {
     }
     let given = Given::default();
     tokio::spawn(consume(shared.clone(), given.clone()));
-    let count = || given.lock().expect("nobody panics").len();
+    let count = || given.lock().expect("no holder panics").len();
     let producer = client.producer(PAUSED).linger(ms(1)).timeout(ms(60_000)).open().await?;
     shared.phase.send_replace(Phase::Storm);
     for number in 0..EVENTS {
@@ -209,20 +211,20 @@ async fn pause_and_resume(shared: Shared) -> turmoil::Result {
         sleep(ms(20)).await;
     }
     producer.flush().await?;
-    assert_eq!(count(), 0, "a paused group is given nothing, whoever owns the partitions");
+    assert_eq!(count(), 0, "a paused group receives nothing, even after failovers");
     while client.groups().configure(PAUSED, GROUP, pause(false)).await.is_err() {
         sleep(ms(100)).await;
     }
     let resumed = Instant::now();
     while count() < EVENTS {
-        assert!(resumed.elapsed() < ms(30_000), "{} of {EVENTS} events were given out since", count());
+        assert!(resumed.elapsed() < ms(30_000), "{} of {EVENTS} events were delivered after resuming", count());
         sleep(ms(100)).await;
     }
     Ok(())
 }
 
 #[test]
-fn a_group_stays_paused_while_owners_die_and_goes_on_when_it_is_told_to() {
+fn group_stays_paused_through_failovers_until_resumed() {
     for seed in seeds([141, 142]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(6_500, 0)];

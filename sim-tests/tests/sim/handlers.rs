@@ -1,4 +1,4 @@
-//! Events are pushed to a service, and to a webhook, while owners and whoever takes the events die.
+//! Events are pushed to a service or a webhook while shard leaders and the receiver crash.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -33,8 +33,8 @@ const PARTITIONS: u32 = 4;
 const EVENTS: u64 = 1_500;
 const KEYS: u64 = 40;
 
-/// What was handled, by key: the numbers of its events, each once, in the order in which they first came.
-type Seen = Arc<Mutex<BTreeMap<Bytes, Vec<u64>>>>;
+/// The numbers of the handled events per key, deduplicated, in order of first arrival.
+type Seen/*=>HandledEvents*/ = Arc<Mutex<BTreeMap<Bytes, Vec<u64>>>>;
 
 /// Serves `weft.v1.EventHandler/HandleBatch`, and nothing else.
 async fn serve(seen: Seen) -> turmoil::Result {
@@ -51,7 +51,7 @@ async fn serve(seen: Seen) -> turmoil::Result {
     }
 }
 
-async fn answer(seen: Seen, mut body: h2::RecvStream, mut respond: h2::server::SendResponse<Bytes>) -> Option<()> {
+async fn answer/*=>handle_batch*/(seen: Seen, mut body: h2::RecvStream, mut respond: h2::server::SendResponse<Bytes>) -> Option<()> {
     let mut whole = Vec::new();
     while let Some(data) = body.data().await {
         let data = data.ok()?;
@@ -75,7 +75,7 @@ async fn answer(seen: Seen, mut body: h2::RecvStream, mut respond: h2::server::S
 }
 
 fn note(seen: &Seen, key: Bytes, number: u64) {
-    let mut seen = seen.lock().expect("nobody panics");
+    let mut seen = seen.lock().expect("no holder panics");
     let of_key = seen.entry(key).or_default();
     if !of_key.contains(&number) {
         of_key.push(number);
@@ -93,14 +93,14 @@ async fn serve_webhook(seen: Seen) -> turmoil::Result {
         });
         tokio::spawn(async move {
             let server = auto::Builder::new(TokioExecutor::new());
-            // It ends with the node that has it.
+            // The connection fails when its node is killed.
             let _ = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)).await;
         });
     }
 }
 
-/// What the webhook says. It fails one event in five the first time.
-fn take(seen: &Seen, headers: &HeaderMap) -> http::Result<Response<String>> {
+/// Returns the webhook's response. One event in five fails on its first attempt.
+fn take/*=>webhook_response*/(seen: &Seen, headers: &HeaderMap) -> http::Result<Response<String>> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Ok(number) = text("ce-id").parse::<u64>() else {
         return Response::builder().header("webhook-allowed-origin", "*").body(String::new());
@@ -112,7 +112,7 @@ fn take(seen: &Seen, headers: &HeaderMap) -> http::Result<Response<String>> {
     Response::builder().status(204).body(String::new())
 }
 
-/// What events are pushed to.
+/// The receiver of pushed events.
 #[derive(Clone, Copy, PartialEq)]
 enum Target {
     Service,
@@ -138,7 +138,7 @@ async fn client(shared: Shared, seen: Seen, target: Target) -> turmoil::Result {
         Target::Webhook => format!("http://{address}/events"),
     };
     client.handlers().bind(TOPIC, "billing", &handler, Binding::default()).await?;
-    // What is lost with an owner or an instance counts as a failure; nothing is to be given up for that.
+    // A delivery that is lost with a leader or an instance counts as a failure, but must not cause dead-lettering.
     let settings = GroupSettings { ack_deadline_ms: Some(2_000), ..GroupSettings::default() };
     client.groups().configure(TOPIC, "billing", settings).await?;
     while target == Target::Service
@@ -159,7 +159,7 @@ async fn client(shared: Shared, seen: Seen, target: Target) -> turmoil::Result {
         assert!(began.elapsed() < ms(60_000), "not all is handled: {:?}", client.handlers().list(None).await);
         sleep(ms(200)).await;
     }
-    let seen = seen.lock().expect("nobody panics");
+    let seen = seen.lock().expect("no holder panics");
     let handled: usize = seen.values().map(Vec::len).sum();
     assert_eq!(handled as u64, EVENTS, "P4: each event is handled");
     for (key, numbers) in seen.iter() {
@@ -168,13 +168,13 @@ async fn client(shared: Shared, seen: Seen, target: Target) -> turmoil::Result {
     Ok(())
 }
 
-/// Owners die one after the other.
+/// Kills each node in turn.
 fn failovers(seed: u64) -> Plan {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(900) });
     Plan { faults: vec![kill(2_000, 0), kill(4_500, 1), kill(7_000, 2)], ..Plan::calm(seed) }
 }
 
-/// Whoever takes the events dies, too, in the midst of the plan's faults.
+/// Runs the plan's faults, and restarts the receiver in the middle of them.
 fn pushed_through(plan: Plan, target: Target) {
     let history = History::default();
     let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
@@ -187,7 +187,7 @@ fn pushed_through(plan: Plan, target: Target) {
     let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
     cluster.sim.client(CLIENTS, client(shared.clone(), seen, target));
     while *shared.phase.borrow() < Phase::Storm {
-        cluster.tick(false).expect("the client goes on");
+        cluster.tick(false).expect("the client keeps running");
     }
     cluster.begin();
     let bounce_at = cluster.sim.elapsed() + ms(6_000);
@@ -198,18 +198,18 @@ fn pushed_through(plan: Plan, target: Target) {
             bounced = true;
         }
     }
-    assert!(bounced, "who takes the events died meanwhile");
+    assert!(bounced, "the receiver restarted during the run");
 }
 
 #[test]
-fn pushed_events_are_all_handled_in_order_while_owners_and_instances_die() {
+fn pushed_events_are_handled_in_order_through_crashes() {
     for seed in seeds([61, 62]) {
         seeded(seed, move || pushed_through(failovers(seed), Target::Service));
     }
 }
 
 #[test]
-fn events_that_a_webhook_fails_are_posted_again_by_the_next_owner() {
+fn new_leader_retries_failed_webhook_deliveries() {
     for seed in seeds([63, 64]) {
         seeded(seed, move || pushed_through(failovers(seed), Target::Webhook));
     }

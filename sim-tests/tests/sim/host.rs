@@ -1,4 +1,4 @@
-//! The simulated Host: QUIC, TCP, aborts, and that one seed is one run.
+//! Tests of the simulated `Host`: QUIC, TCP, aborts and determinism.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -43,7 +43,7 @@ fn sim(seed: u64) -> turmoil::Sim<'static> {
         .build()
 }
 
-/// On a thread of its own, since the seed belongs to the thread.
+/// Runs `work` on a new thread, because the seed is thread-local.
 pub(crate) fn seeded<T: Send + 'static>(seed: u64, work: impl FnOnce() -> T + Send + 'static) -> T {
     std::thread::spawn(move || {
         entropy::seed(seed);
@@ -110,15 +110,15 @@ fn echo(seed: u64) -> trace::Traffic {
 }
 
 #[test]
-fn quic_and_tcp_echo_and_one_seed_is_one_run() {
+fn quic_and_tcp_echoes_are_deterministic() {
     let first = echo(3);
     assert!(first.messages > 100, "{first:?}");
     assert_eq!(first, echo(3));
     assert_ne!(first.hash, echo(4).hash);
 }
 
-/// A node that aborts in a task that the host does not know of (as a library's would be) is removed and can be
-/// started again; the others go on.
+/// A node that aborts in a task that the host did not spawn, such as a library's, is removed and can be restarted. The
+/// simulation continues.
 #[test]
 fn an_abort_ends_one_node_only() {
     seeded(1, || {
@@ -141,7 +141,7 @@ fn an_abort_ends_one_node_only() {
             }
         });
         for _ in 0..5 {
-            weft_sim::host::step(&mut sim, std::slice::from_ref(&control)).expect("an abort is no failure");
+            weft_sim::host::step(&mut sim, std::slice::from_ref(&control)).expect("an abort is not a failure");
             if let Some(reason) = control.take_abort() {
                 assert_eq!(reason, "the disk failed");
                 sim.crash("n");

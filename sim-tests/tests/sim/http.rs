@@ -1,5 +1,5 @@
-//! Events over HTTP while nodes die: what is published again under its id is there once, and a client of server-sent events goes
-//! on at another node where it was.
+//! Events over HTTP while nodes crash. An event that is republished with the same ID is stored once, and an SSE client
+//! resumes on another node.
 
 use std::net::SocketAddr;
 
@@ -16,11 +16,11 @@ use super::scenarios::{conduct, ms, plan, seeds};
 
 const TOPIC: &str = "web";
 const EVENTS: u64 = 200;
-/// Comments come more often than this where nothing else does; behind it the node is gone.
+/// An idle stream has keep-alive comments more often than this, so a longer silence means that the node is down.
 const SILENCE_MS: u64 = 16_000;
 
-/// The answer of one node to a request about a topic's events, on a connection of its own.
-pub(crate) async fn ask(
+/// Sends a request for a topic's events to one node, on a new connection.
+pub(crate) async fn ask/*=>request_events*/(
     server: &str,
     topic: &str,
     request: http::request::Builder,
@@ -30,7 +30,7 @@ pub(crate) async fn ask(
     let stream = timeout(ms(1_000), TcpStream::connect(address)).await??;
     let (sender, connection) = h2::client::handshake(stream).await?;
     tokio::spawn(async move {
-        // Its answers say that it has ended.
+        // Connection errors surface in the response.
         let _ = connection.await;
     });
     let uri = format!("http://{server}/v1/topics/{topic}/events");
@@ -55,7 +55,7 @@ async fn publish(servers: &[String], number: u64) {
     }
 }
 
-/// Reads on from `last` until the connection ends, or all events are there.
+/// Reads from event ID `last` until the connection ends or all events have arrived.
 async fn read(server: &str, last: &mut String, seen: &mut Vec<u64>) -> anyhow::Result<()> {
     let request = Request::builder().header("accept", "text/event-stream").header("last-event-id", last.as_str());
     let mut body = ask(server, TOPIC, request, Bytes::new()).await?.into_body();
@@ -79,7 +79,7 @@ async fn read(server: &str, last: &mut String, seen: &mut Vec<u64>) -> anyhow::R
     Ok(())
 }
 
-/// Goes from node to node, as a browser behind a balancer does.
+/// Reconnects to each node in turn, as a browser behind a load balancer does. Returns the number of failed connections.
 async fn observe(servers: Vec<String>) -> anyhow::Result<usize> {
     let mut last = "0:0".to_owned();
     let mut seen = Vec::new();
@@ -102,7 +102,7 @@ async fn client(shared: Shared) -> turmoil::Result {
     {
         sleep(ms(100)).await;
     }
-    // It begins at the node that dies first.
+    // Start at the node that is killed first.
     let mut servers = shared.servers.clone();
     servers.rotate_left(1);
     let observer = tokio::spawn(observe(servers.clone()));
@@ -111,12 +111,12 @@ async fn client(shared: Shared) -> turmoil::Result {
         publish(&servers, number).await;
         sleep(ms(30)).await;
     }
-    assert!(observer.await?? > 0, "its node died on the way");
+    assert!(observer.await?? > 0, "the observer had to reconnect");
     Ok(())
 }
 
 #[test]
-fn events_over_http_are_there_once_and_are_seen_once_while_nodes_die() {
+fn http_events_are_stored_and_seen_once_while_nodes_crash() {
     for seed in seeds([161, 162]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(3_000, 1), kill(6_000, 2)];

@@ -1,4 +1,4 @@
-//! Instances of services: a home node dies, an instance comes and goes, a lease runs out.
+//! Service instances: a home node crashes, an instance flaps, and a lease expires.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,16 +18,16 @@ use weft_sim::workload::calls::{Call, Caller};
 
 use super::host::seeded;
 
-pub(crate) type Answer<T> = Result<T, Box<dyn std::error::Error>>;
+pub(crate) type Answer/*=>TestResult*/<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// The host of the instance, and its port.
 const CART: &str = "cart";
 const PORT: u16 = 9000;
 const SERVICE: &str = "shop.Cart";
-/// A question to a node that may be gone.
+/// The timeout of a request to a node that may be down.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the client wants the harness to do next.
+/// The steps that the client requests from the harness.
 const KILL_HOME: u32 = 1;
 const CRASH_CART: u32 = 2;
 const START_CART: u32 = 3;
@@ -56,8 +56,8 @@ async fn register(node: &str, ttl_ms: u32) -> Answer<RegisterInstanceResponse> {
     Ok(connect(node).await?.register_instance(request).await?.into_inner())
 }
 
-/// The instance as a node sees it; `None` if there is none.
-async fn look(node: &str) -> Answer<Option<Instance>> {
+/// Returns the instance as a node sees it, or `None` if there is none.
+async fn look/*=>describe_instance*/(node: &str) -> Answer<Option<Instance>> {
     let request = DescribeServiceRequest { service: SERVICE.into(), ..Default::default() };
     let mut services = connect(node).await?;
     match tokio::time::timeout(TIMEOUT, services.describe_service(request)).await? {
@@ -67,7 +67,7 @@ async fn look(node: &str) -> Answer<Option<Instance>> {
     }
 }
 
-/// Looks again and again until it is as wanted; the simulated time that it took.
+/// Polls until the instance satisfies `wanted`. Returns the simulated time taken.
 async fn until(node: &str, what: &str, wanted: impl Fn(&Option<Instance>) -> bool) -> Answer<Duration> {
     let start = tokio::time::Instant::now();
     let mut last = None;
@@ -87,10 +87,10 @@ fn healthy(seen: &Option<Instance>) -> bool {
     seen.as_ref().is_some_and(|instance| instance.healthy)
 }
 
-/// Through node 2, while node 1 is the home that dies.
+/// Watches the instance through node 2, while its home, node 1, is killed.
 async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> Answer<()> {
     let registered = loop {
-        // The cluster is being founded at first.
+        // Retry while the cluster is bootstrapping.
         match register(&nodes[0], 0).await {
             Ok(registered) => break registered,
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -105,14 +105,14 @@ async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> Answer<()> {
     assert!(took < Duration::from_secs(3), "without a home for {took:?}");
 
     step.store(CRASH_CART, Ordering::SeqCst);
-    let took = until(&nodes[1], "it is out of the rotation", |seen| !healthy(seen)).await?;
-    assert!(took < Duration::from_secs(3), "out of the rotation after {took:?}");
-    assert!(look(&nodes[1]).await?.is_some_and(|it| !it.reason.is_empty()), "it is said why");
+    let took = until(&nodes[1], "it is out of the pool", |seen| !healthy(seen)).await?;
+    assert!(took < Duration::from_secs(3), "out of the pool after {took:?}");
+    assert!(look(&nodes[1]).await?.is_some_and(|it| !it.reason.is_empty()), "the instance has a reason");
     step.store(START_CART, Ordering::SeqCst);
     let took = until(&nodes[1], "it is back", healthy).await?;
     assert!(took < Duration::from_secs(3), "back after {took:?}");
 
-    // Registered anew with a lease at node 2, and renewed through node 3, it stays; then it goes.
+    // Register it again at node 2 with a lease. It stays while it is renewed through node 3, and then expires.
     let leased = register(&nodes[1], 1_000).await?;
     assert_eq!((leased.instance, leased.home.as_str()), (registered.instance, "n2"));
     for _ in 0..10 {
@@ -130,7 +130,7 @@ async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> Answer<()> {
 }
 
 #[test]
-fn instances_outlive_their_home_and_flap_and_lease() {
+fn instance_survives_home_failure_and_flapping_until_lease_expires() {
     seeded(11, || {
         let kill = Fault::Kill { node: 0, away: Duration::from_secs(3_000) };
         let plan = Plan { faults: vec![(Duration::ZERO, kill)], ..Plan::calm(11) };
@@ -144,8 +144,8 @@ fn instances_outlive_their_home_and_flap_and_lease() {
         });
         let nodes = cluster.client_addresses();
         let step = Arc::new(AtomicU32::new(0));
-        let told = step.clone();
-        cluster.sim.client(CLIENTS, client(nodes, told));
+        let client_step = step.clone();
+        cluster.sim.client(CLIENTS, client(nodes, client_step));
         let mut done = 0;
         let mut killed = false;
         while !cluster.tick(killed).expect("the client passes") {
@@ -168,7 +168,7 @@ fn instances_outlive_their_home_and_flap_and_lease() {
     });
 }
 
-/// Services that are registered at one node and called through another at once.
+/// Services that are registered at one node and immediately called through another.
 const NEW: [&str; 12] =
     ["new.A", "new.B", "new.C", "new.D", "new.E", "new.F", "new.G", "new.H", "new.I", "new.J", "new.K", "new.L"];
 
@@ -188,12 +188,12 @@ async fn register_and_call(nodes: Vec<String>) -> Answer<()> {
                 }
             });
         }
-        // The cluster is being founded at first.
+        // Retry while the cluster is bootstrapping.
         while connect(&nodes[node]).await?.register_instance(request.clone()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         for caller in callers {
-            // Its address takes connections and no calls: that it is known is what counts.
+            // The instance accepts connections but serves no calls. Only the service lookup matters here.
             let call = Call { service: Some(service), timeout: Some(Duration::from_millis(100)), ..Call::default() };
             let outcome = format!("{:?}", caller.call(call).await);
             assert!(!outcome.contains("UnknownService"), "{service} is registered: {outcome}");
@@ -201,12 +201,12 @@ async fn register_and_call(nodes: Vec<String>) -> Answer<()> {
     }
     let caller = Caller::connect(&nodes[0]).await?;
     let outcome = format!("{:?}", caller.call(Call { service: Some("new.Nobody"), ..Call::default() }).await);
-    assert!(outcome.contains("UnknownService"), "there is none: {outcome}");
+    assert!(outcome.contains("UnknownService"), "the service does not exist: {outcome}");
     Ok(())
 }
 
 #[test]
-fn a_service_is_known_at_every_node_once_its_registration_is_answered() {
+fn service_is_known_on_every_node_once_registration_returns() {
     seeded(12, || {
         let mut cluster = Cluster::new(&Plan::calm(12), History::default()).expect("a cluster");
         cluster.sim.host(CART, || async {

@@ -1,4 +1,5 @@
-//! A service whose instance is a node: refused where that is known, and ended where it is not.
+//! Proxy loops. Registering a node's address as an instance is rejected, and a loop through a load balancer fails the
+//! call.
 
 use std::time::Duration;
 
@@ -12,11 +13,11 @@ use weft_sim::workload::calls::{Call, Caller, Outcome, SERVICE};
 use super::host::seeded;
 use super::instances::{Answer, connect};
 
-/// The host of a balancer in front of a node, and its port.
+/// The host and port of a load balancer in front of a node.
 const BALANCER: &str = "balancer";
 const PORT: u16 = 9000;
 
-/// Passes every connection on to a node.
+/// Forwards every connection to a node.
 async fn balance(node: String) -> turmoil::Result {
     let node: std::net::SocketAddr = node.parse()?;
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
@@ -29,7 +30,7 @@ async fn balance(node: String) -> turmoil::Result {
     }
 }
 
-/// Registers an instance at an address; the status's message if that is refused for good.
+/// Registers an instance. The inner error is the message of a permanent rejection.
 async fn register(node: &str, address: &str) -> Answer<Result<(), String>> {
     let request =
         RegisterInstanceRequest { service: SERVICE.into(), address: address.to_owned(), ..Default::default() };
@@ -41,29 +42,29 @@ async fn register(node: &str, address: &str) -> Answer<Result<(), String>> {
 }
 
 async fn client(nodes: Vec<String>) -> Answer<()> {
-    // The cluster is being founded at first.
+    // Retry while the cluster is bootstrapping.
     let balancer = format!("{}:{PORT}", turmoil::lookup(BALANCER));
     while register(&nodes[0], &balancer).await.is_err() {
         sleep(Duration::from_millis(100)).await;
     }
     for (node, name) in nodes.iter().zip(["n1", "n2", "n3"]) {
-        let refusal = register(&nodes[0], node).await?.expect_err("a node answers there");
+        let refusal = register(&nodes[0], node).await?.expect_err("the address is a node's");
         assert!(refusal.contains(name), "{refusal}");
     }
     for node in &nodes {
         let began = Instant::now();
         let Outcome::NotRun(error) = Caller::connect(node).await?.call(Call::default()).await else {
-            return Err("the call went round and was answered".into());
+            return Err("the call was not rejected as a loop".into());
         };
         assert!(error.starts_with("Loop: "), "{error}");
-        // Each round takes a few messages' time; nothing is made twice.
+        // Each pass through the loop takes a few message latencies, and nothing is retried.
         assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
     }
     Ok(())
 }
 
 #[test]
-fn a_service_that_is_a_node_ends_its_calls() {
+fn rejects_calls_that_loop_back_to_a_node() {
     seeded(21, || {
         let mut cluster = Cluster::new(&Plan::calm(21), History::default()).expect("a cluster");
         let nodes = cluster.client_addresses();

@@ -1,4 +1,4 @@
-//! Tests of the simulator itself.
+//! Simulation scenarios with chosen faults, and tests of the simulator itself.
 
 mod access;
 mod call_stats;
@@ -33,7 +33,7 @@ mod quotas;
 mod requests;
 mod restores;
 mod retention;
-mod rounds;
+mod rounds/*=>proposals*/;
 mod scenarios;
 mod schemas;
 mod services;

@@ -1,4 +1,4 @@
-//! Observers: that they see all that is stored, in order, is checked in every run (P2); here is where they end.
+//! Observers that stop at the end of the log. Every run already checks that observers see the stored events (P2).
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use super::scenarios::{ms, seeds};
 const TOPIC: &str = "log";
 /// Bytes of each event.
 const EVENT_BYTES: usize = 1 << 10;
-/// Events of the partition with much in it, and of the one that grows.
+/// The initial number of events in the large partition, and in the growing one.
 const MUCH: usize = 600;
 const LITTLE: usize = 20;
-/// What the observer may have in flight: far less than what comes to the partition that grows while it reads.
+/// The observer's credit, which is far less than the growing partition receives during the read.
 const CREDIT: u64 = 16 << 10;
-/// Many times what the reading takes.
+/// Far longer than the read should take.
 const TIMEOUT: Duration = ms(20_000);
 
 fn event(key: &str) -> Event {
@@ -75,9 +75,9 @@ async fn client(shared: Shared) -> turmoil::Result {
     Ok(())
 }
 
-/// What is stored after it has opened is not for it, and takes nothing of its credit.
+/// Events stored after the observer opened are not sent to it, and use none of its credit.
 #[test]
-fn an_observer_to_the_end_comes_to_it_while_a_partition_grows() {
+fn until_end_observer_finishes_while_a_partition_grows() {
     for seed in seeds([51, 52]) {
         seeded(seed, move || {
             let plan = Plan::calm(seed);

@@ -1,13 +1,14 @@
-//! A node that comes back with an earlier state of its disk has forgotten votes and acknowledgements.
+//! A node that is restored from an old copy of its disk has lost votes and acknowledged writes.
 
 use weft_sim::plan::{Fault, Plan};
 
 use crate::scenarios::{ms, noted, plan, play, seeds, sound};
 
-/// n3's disk is copied; it starts anew, and takes part while n1 hears nothing; then n2 dies, and n3 comes back as it was
-/// copied. n1 alone must tell that it is an old copy, and wait for n2.
+/// n3's disk is copied. n3 restarts and replicates while n1 is partitioned. Then n2 is killed, and n3 is restored from
+/// the copy. n1 alone must detect the old copy, and wait for n2.
 ///
-/// `forged`: nobody can tell. Then the two go on without n2, whose process would end by itself if they had stored less than it has.
+/// With `forged` the copy is undetectable. n1 and n3 then continue without n2, which would exit if they had stored less
+/// than it has.
 fn alone_with_an_old_copy(seed: u64, forged: bool) -> Plan {
     let (alone, away, storm) = match forged {
         true => (1_500, ms(28_000), ms(37_000)),
@@ -24,10 +25,10 @@ fn alone_with_an_old_copy(seed: u64, forged: bool) -> Plan {
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn an_old_copy_is_refused_also_by_a_node_that_is_alone_with_it() {
+fn old_copy_is_rejected_by_its_only_live_peer() {
     for seed in seeds([71, 72]) {
         let verdict = sound(alone_with_an_old_copy(seed, false));
-        assert!(noted(&verdict, "n3 is given an empty folder").is_some(), "n3 says that its folder is an old copy");
+        assert!(noted(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
     }
 }
 
@@ -43,22 +44,22 @@ fn an_old_copy_is_rejected_after_starts_without_a_peer() {
             (ms(7_000), Fault::Kill { node: 2, away: ms(300) }),
         ];
         let verdict = sound(plan(seed, ms(13_000), faults));
-        assert!(noted(&verdict, "n3 is given an empty folder").is_some(), "n3 reports that it is an old copy");
+        assert!(noted(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
     }
 }
 
-/// As it must: nobody can tell, and what n2 and n3 have confirmed is not there.
+/// Negative test: the copy is undetectable, so writes that n2 and n3 acknowledged are lost.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn p1_breaks_when_an_old_copy_cannot_be_told() {
+fn p1_breaks_if_an_old_copy_is_undetectable() {
     let verdict = play(alone_with_an_old_copy(71, true));
     let confirmed = |line: &String| line.starts_with("P1: ") && line.contains("has a receipt for");
     assert!(verdict.broken.iter().any(confirmed), "{:#?}", verdict.broken);
 }
 
-/// n2 is cut off while n3 starts anew and takes part. Then n3 comes back as it was before, and meets n2, who cannot tell. n1 can, but
-/// it is `late`.
-fn an_old_copy_meets_one_that_was_away(seed: u64, late: u64) -> Plan {
+/// n2 is partitioned while n3 restarts and replicates. Then n3 is restored and connects to n2, which cannot detect the
+/// old copy. n1 can, but reaches n3 only after `late` milliseconds.
+fn an_old_copy_meets_one_that_was_away/*=>old_copy_meets_uninformed_peer*/(seed: u64, late: u64) -> Plan {
     let faults = vec![
         (ms(1_000), Fault::OldDisk { node: 2, later: ms(7_000), away: ms(500), forged: false }),
         (ms(2_000), Fault::Cut { nodes: [0, 1], lasts: ms(12_000) }),
@@ -71,25 +72,27 @@ fn an_old_copy_meets_one_that_was_away(seed: u64, late: u64) -> Plan {
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn an_old_copy_takes_no_part_while_a_peer_may_still_refuse_it() {
+fn old_copy_waits_while_a_peer_may_still_reject_it() {
     for seed in seeds([75, 76, 77]) {
         let verdict = sound(an_old_copy_meets_one_that_was_away(seed, 400));
-        assert!(noted(&verdict, "n3 is given an empty folder").is_some(), "n3 says that its folder is an old copy");
+        assert!(noted(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
     }
 }
 
-/// As it must: n1 may as well be dead, and the other two do not wait for ever. n1 takes neither their entries nor their snapshots.
+/// Negative test: n1 could be dead, so the other two do not wait for it indefinitely. n1 then accepts neither their
+/// entries nor their snapshots.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn it_breaks_when_all_who_know_of_a_later_start_stay_out_of_reach() {
+fn guarantees_break_if_no_peer_that_saw_the_later_start_is_reachable() {
     let verdict = play(an_old_copy_meets_one_that_was_away(75, 4_000));
     assert!(!verdict.broken.is_empty());
     assert_eq!(noted(&verdict, "n1 ended"), None);
 }
 
-/// The node has not started in between, so its number of starts is new. The leaders know what it has acknowledged.
+/// The node has not restarted since the copy, so its start count is current. The leaders detect that it lacks entries
+/// that it acknowledged.
 #[test]
-fn a_replica_that_lacks_what_it_acknowledged_is_filled_anew() {
+fn replica_missing_acknowledged_entries_is_rebuilt() {
     for seed in seeds([73, 74]) {
         sound(plan(
             seed,

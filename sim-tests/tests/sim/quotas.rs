@@ -1,5 +1,5 @@
-//! Quotas of a namespace while nodes die that mind them: the others give its publishers more, and all together no more than a rate says;
-//! and who adds up what it stores has a successor.
+//! Namespace quotas while nodes crash. Surviving nodes take over the rate without exceeding it in total, and another
+//! node takes over the accounting of stored bytes.
 
 use tokio::time::{Instant, sleep, timeout_at};
 use weft_sdk::{Ack, Client, Quota};
@@ -9,16 +9,16 @@ use weft_sim::workload::{Phase, Shared};
 use super::scenarios::{conduct, ms, plan, seeds};
 
 const TOPIC: &str = "orders";
-/// Bytes that may be published in a second, and how many an event has at least.
+/// The quota in bytes per second, and the minimum size of an event.
 const RATE: u64 = 30_000;
 const EVENT_BYTES: u64 = 1_000;
-/// For how long is published, in seconds: many times as much would go through without a quota.
+/// How long the clients publish, in seconds. Without a quota they would publish many times the limit.
 const LASTS_S: u64 = 12;
-/// For how long more may come: what a second gives may come at once, and a node that was dead begins anew, knowing of no others for a
-/// moment. Two do.
+/// The allowed excess, in seconds of quota. One second's worth may arrive as a burst, and each of the two restarted
+/// nodes briefly knows of no other nodes to share with.
 const MORE_S: u64 = 7;
 
-/// Publishes as much as it may, through this node while it lives. How many events are stored.
+/// Publishes as fast as the quota allows, through `node` while it is up. Returns the number of stored events.
 async fn publish(shared: Shared, node: usize) -> anyhow::Result<u64> {
     let client = shared.connect_surely(node).await;
     let bytes = EVENT_BYTES as usize;
@@ -62,10 +62,11 @@ fn a_quota_holds_while_nodes_die() {
 
 /// Bytes that the namespace may store.
 const STORED_BYTES_MAX: u64 = 20_000;
-/// Events that may come before it is noticed that there are as many: one every 200 ms, while the nodes die that look.
+/// The most events that may be accepted before the quota is enforced. One is sent every 200 ms, while the accounting
+/// nodes crash.
 const EVENTS_MAX: u64 = 200;
 
-/// Publishes an event; false if the namespace is full. Whoever is dead is waited for.
+/// Publishes an event, and retries through node failures. Returns false if the namespace is full.
 async fn is_stored(client: &Client) -> bool {
     loop {
         let event = weft_sdk::event("k", vec![b'x'; EVENT_BYTES as usize]);
@@ -86,7 +87,7 @@ async fn fill(shared: Shared) -> turmoil::Result {
     let mut stored = 0;
     while is_stored(&admin).await {
         stored += 1;
-        assert!(stored < EVENTS_MAX, "nobody notices that the namespace is full");
+        assert!(stored < EVENTS_MAX, "the storage quota was never enforced");
         sleep(ms(200)).await;
     }
     assert!(stored * EVENT_BYTES >= STORED_BYTES_MAX / 2, "it is full with {stored} events");
@@ -96,14 +97,14 @@ async fn fill(shared: Shared) -> turmoil::Result {
     create(&admin).await;
     let until = Instant::now() + ms(90_000);
     while !is_stored(&admin).await {
-        assert!(Instant::now() < until, "nobody notices that there is room again");
+        assert!(Instant::now() < until, "the freed space was never detected");
         sleep(ms(500)).await;
     }
     Ok(())
 }
 
 #[test]
-fn a_full_namespace_takes_events_again_once_there_is_room_while_nodes_die() {
+fn full_namespace_accepts_events_after_space_is_freed_while_nodes_crash() {
     for seed in seeds([173, 174]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(3_000) });
         conduct(plan(seed, ms(60_000), vec![kill(1_000, 0), kill(6_000, 1), kill(12_000, 2)]), fill);

@@ -1,4 +1,4 @@
-//! Requests over topics: who replies sits at other nodes, and owners die in between.
+//! Request-reply over topics, with responders on other nodes and crashing shard leaders.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ use super::host::seeded;
 use super::scenarios::{conduct, ms, random, seeds};
 
 const TOPIC: &str = "prices";
-/// Observers that all reply.
+/// The number of observers that reply to every request.
 const RESPONDERS: usize = 3;
 
-async fn answer(client: Client) -> Result<(), weft_sdk::Error> {
+async fn answer/*=>reply_to_all*/(client: Client) -> Result<(), weft_sdk::Error> {
     let mut observer = client.subscriber(TOPIC).start(StartAt::Now).observe().await?;
     while let Some(observed) = observer.next().await? {
-        let asked = observed.event()?;
-        // Whoever asked may have its reply from others already.
-        let _ = client.reply(&asked, event("", asked.data.clone())).await;
+        let request = observed.event()?;
+        // The requester may already have a reply from another responder.
+        let _ = client.reply(&request, event("", request.data.clone())).await;
     }
     Ok(())
 }
@@ -31,12 +31,12 @@ async fn client(shared: Shared) -> turmoil::Result {
     while client.topics().create(TOPIC, 2).await.is_err() {
         sleep(ms(100)).await;
     }
-    // Those who were cut off when the owners began may be on their way for a second.
+    // A new leader allows a second for observers to reconnect before it reports that there are no responders.
     sleep(ms(1_200)).await;
     let began = Instant::now();
-    let nobody = client.request(TOPIC, event("k", "0"), ms(5_000)).await.expect_err("nobody is there");
-    assert_eq!(nobody.code(), ErrorCode::NoResponder);
-    assert!(began.elapsed() < ms(100), "said at once, not after {:?}", began.elapsed());
+    let rejection = client.request(TOPIC, event("k", "0"), ms(5_000)).await.expect_err("there is no responder");
+    assert_eq!(rejection.code(), ErrorCode::NoResponder);
+    assert!(began.elapsed() < ms(100), "the rejection must be immediate, but took {:?}", began.elapsed());
 
     let mut responders = Vec::new();
     for number in 0..RESPONDERS {
@@ -62,21 +62,21 @@ async fn client(shared: Shared) -> turmoil::Result {
         sleep(ms(10)).await;
     }
     assert!(answered > 100 && lost.len() < 40, "{answered} replies, and: {lost:#?}");
-    assert!(!lost.iter().any(|error| error.contains("no observer")), "somebody is there: {lost:#?}");
+    assert!(!lost.iter().any(|error| error.contains("no observer")), "responders exist: {lost:#?}");
 
     responders.iter().for_each(tokio::task::JoinHandle::abort);
     while !client.topics().describe(TOPIC).await?.observers.is_empty() {
         sleep(ms(50)).await;
     }
-    // A group keeps it for whoever consumes later: no answer within the deadline is all that can be said.
+    // A group retains the request for a later consumer, so the request times out instead of being rejected.
     client.subscriber(TOPIC).group("later").await?.close().await?;
-    let late = client.request(TOPIC, event("k", "late"), ms(300)).await.expect_err("nobody consumes");
+    let late = client.request(TOPIC, event("k", "late"), ms(300)).await.expect_err("the group has no consumer");
     assert_eq!(late.code(), ErrorCode::Deadline);
     let mut consumer = client.subscriber(TOPIC).group("later").await?;
     loop {
         let delivery = consumer.next().await?;
         if delivery.event.data == "late" {
-            let gone = client.reply(&delivery.event, event("", "too late")).await.expect_err("nobody waits");
+            let gone = client.reply(&delivery.event, event("", "too late")).await.expect_err("the request has timed out");
             assert_eq!(gone.code(), ErrorCode::NotFound);
             return Ok(());
         }
@@ -85,7 +85,7 @@ async fn client(shared: Shared) -> turmoil::Result {
 }
 
 #[test]
-fn requests_find_all_who_reply_while_owners_die() {
+fn requests_reach_all_responders_through_failovers() {
     for seed in seeds([71, 72]) {
         seeded(seed, move || {
             let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
@@ -101,8 +101,8 @@ fn requests_find_all_who_reply_while_owners_die() {
     }
 }
 
-/// Asks a group, durably and not, for longer than faults go on. A request may fail; it is never stored twice (P3), one with a reply
-/// is stored (P1), and no reply is that to another request.
+/// Sends durable and non-durable requests to a group until after the faults have ended. A request may fail, but it is
+/// never stored twice (P3), it is stored if it got a reply (P1), and it never gets another request's reply.
 async fn persistent(shared: Shared) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     while client.topics().create(TOPIC, 2).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
@@ -112,8 +112,8 @@ async fn persistent(shared: Shared) -> turmoil::Result {
     let mut consumer = responder.subscriber(TOPIC).group("pricing").await?;
     tokio::spawn(async move {
         loop {
-            let delivery = consumer.next().await.expect("it goes on through any node");
-            // Whoever asked may have given up.
+            let delivery = consumer.next().await.expect("the consumer fails over");
+            // The requester may have timed out.
             let _ = responder.reply(&delivery.event, event("", delivery.event.data.clone())).await;
             delivery.handle.ack();
         }

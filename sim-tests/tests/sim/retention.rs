@@ -1,5 +1,5 @@
-//! A topic that lets events go while its owners die: its replicas hold the same files, nothing is gone that is to be held, and a group
-//! that is too slow goes on, and knows how many events it has missed.
+//! Retention during leader failovers. Replicas hold the same files, no retained event is missing, and a slow group
+//! continues and counts the events that it missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,25 +19,25 @@ use super::scenarios::{conduct_then, ms, plan, seeds};
 const TOPIC: &str = "clicks";
 const GROUP: &str = "slow";
 const PARTITIONS: u32 = 2;
-/// What a partition may hold: a small part of what comes.
+/// The retention limit per partition, a small fraction of the published volume.
 const KEPT_BYTES: u64 = 64 << 10;
 const EVENT_BYTES: usize = 1 << 10;
 const EVENTS: u64 = 1_200;
-/// Between events, and what the group takes for one: several times as much.
+/// The interval between publishes, and the group's much longer work time per event.
 const PAUSE: Duration = ms(5);
 const WORK: Duration = ms(25);
-/// Several checkpoints: what was let go has left the disks.
+/// Long enough for several checkpoints, after which expired segments are deleted from the disks.
 const REST: Duration = ms(25_000);
 
-type Seen = Arc<Mutex<BTreeSet<Place>>>;
+type Seen/*=>ConsumedPositions*/ = Arc<Mutex<BTreeSet<Place>>>;
 
-/// Handles one event after the other, through whatever node is there.
+/// Handles events one at a time, through any node that is up.
 async fn consume(shared: Shared, seen: Seen) {
     for turn in 0.. {
         let client = shared.connect_surely(turn).await;
         if let Ok(mut consumer) = client.subscriber(TOPIC).credit(4).group(GROUP).await {
             while let Ok(delivery) = consumer.next().await {
-                seen.lock().expect("nobody panics with it").insert((delivery.partition, delivery.offset));
+                seen.lock().expect("no holder panics").insert((delivery.partition, delivery.offset));
                 sleep(WORK).await;
                 delivery.handle.ack();
             }
@@ -46,7 +46,7 @@ async fn consume(shared: Shared, seen: Seen) {
     }
 }
 
-/// The group's cursors, once it has nothing to do.
+/// Waits until the group has caught up, and returns its cursors.
 async fn done(client: &Client) -> Vec<GroupCursor> {
     loop {
         if let Ok(group) = client.groups().describe(TOPIC, GROUP).await
@@ -59,11 +59,11 @@ async fn done(client: &Client) -> Vec<GroupCursor> {
     }
 }
 
-/// The topic, once each partition holds no more than it may.
+/// Waits until each partition is within `kept_bytes`, and returns the topic's description.
 async fn trimmed(client: &Client, kept_bytes: u64) -> TopicDescription {
     loop {
         if let Ok(topic) = client.topics().describe(TOPIC).await
-            && topic.partitions.iter().all(|place| place.bytes.is_some_and(|bytes| bytes <= kept_bytes))
+            && topic.partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= kept_bytes))
         {
             return topic;
         }
@@ -71,7 +71,7 @@ async fn trimmed(client: &Client, kept_bytes: u64) -> TopicDescription {
     }
 }
 
-/// All that is held, as an observer finds it.
+/// Returns the positions of all retained events, as an observer reads them.
 async fn held(client: &Client) -> BTreeSet<Place> {
     'again: loop {
         let mut held = BTreeSet::new();
@@ -89,7 +89,7 @@ async fn held(client: &Client) -> BTreeSet<Place> {
     }
 }
 
-/// `kept_bytes`: what the cluster is told to keep of a partition.
+/// `kept_bytes` is the configured retention limit per partition.
 async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     let retention = Retention { partition_bytes: Some(kept_bytes), ..Retention::default() };
@@ -115,19 +115,19 @@ async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
     assert_eq!(producer.flush().await?.events, EVENTS, "all are stored");
 
     let topic = trimmed(&client, kept_bytes).await;
-    let expected = topic.partitions.iter().flat_map(|place| {
-        let start = place.start_offset.unwrap_or_default();
-        let end = place.end_offset.unwrap_or_default();
-        assert!(start > 0 && start < end, "partition {} is held from {start} to {end}", place.partition);
-        (start..end).map(|offset| (place.partition, offset))
+    let expected = topic.partitions.iter().flat_map(|partition| {
+        let start = partition.start_offset.unwrap_or_default();
+        let end = partition.end_offset.unwrap_or_default();
+        assert!(start > 0 && start < end, "partition {} is held from {start} to {end}", partition.partition);
+        (start..end).map(|offset| (partition.partition, offset))
     });
     let expected: BTreeSet<Place> = expected.collect();
-    assert_eq!(held(&client).await, expected, "what is held has no holes");
+    assert_eq!(held(&client).await, expected, "the retained events have no gaps");
 
     let cursors = done(&client).await;
     {
-        let mut seen = seen.lock().expect("nobody panics with it");
-        assert!(seen.is_superset(&expected), "the group has had all that is held");
+        let mut seen = seen.lock().expect("no holder panics");
+        assert!(seen.is_superset(&expected), "the group received every retained event");
         let all: u64 = cursors.iter().map(|cursor| cursor.end_offset).sum();
         let missed: u64 = cursors.iter().map(|cursor| cursor.missed).sum();
         assert!(missed > 0 && all - seen.len() as u64 <= missed, "{all} events, {} seen, {missed} missed", seen.len());
@@ -137,7 +137,7 @@ async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
         sleep(ms(100)).await;
     }
     done(&client).await;
-    assert_eq!(*seen.lock().expect("nobody panics with it"), expected, "and has it once more when it is told to");
+    assert_eq!(*seen.lock().expect("no holder panics"), expected, "a seek redelivers the retained events");
     consumer.abort();
     Ok(())
 }
@@ -163,7 +163,7 @@ fn compare(cluster: &mut Cluster<'_>) {
     cluster.heal();
     let end = cluster.sim.elapsed() + REST;
     while cluster.sim.elapsed() < end {
-        cluster.tick(true).expect("the nodes go on");
+        cluster.tick(true).expect("the nodes keep running");
     }
     compare_now(cluster);
 }
@@ -181,31 +181,31 @@ fn compare_now(cluster: &Cluster<'_>) {
 }
 
 /// The nodes are killed in turn.
-fn dying(seed: u64) -> Plan {
+fn dying/*=>rolling_kills*/(seed: u64) -> Plan {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     plan(seed, ms(9_000), vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)])
 }
 
 #[test]
-fn what_may_go_goes_on_all_replicas_while_owners_die() {
+fn retention_trims_all_replicas_equally_through_failovers() {
     for seed in seeds([181, 182]) {
         conduct_then(dying(seed), |shared| client(shared, KEPT_BYTES), compare);
     }
 }
 
-/// As it must: the cluster holds more than a partition may.
+/// Negative test: the cluster retains more than the check allows.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "bytes are on the disk")]
-fn it_breaks_when_too_little_goes() {
+fn check_fails_if_too_much_is_retained() {
     conduct_then(dying(181), |shared| client(shared, 2 * KEPT_BYTES), compare);
 }
 
-/// As it must: one replica's events are not those of the others.
+/// Negative test: one replica's events differ from the others'.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "n3: other bytes")]
-fn it_breaks_when_a_replica_differs() {
+fn check_fails_if_a_replica_differs() {
     conduct_then(
         dying(181),
         |shared| client(shared, KEPT_BYTES),

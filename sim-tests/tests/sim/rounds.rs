@@ -1,5 +1,5 @@
-//! Rounds of shards: none while nothing happens, several at a time where the network is slow, many small batches in each, and no more
-//! than the owner's disk takes.
+//! Raft proposals of shards: none while idle (quiescence), several in flight on a slow network, many small batches in
+//! each, and no faster than the leader's disk.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::scenarios::{conduct, hand_over, ms, plan};
 
 const TOPIC: &str = "rare";
 const SHARDS: i64 = 4;
-/// Longer than Raft's lease, 12 s: only a leader's word to those that sleep is left then.
+/// Longer than Raft's 12 s lease, so that only quiescence keeps the followers from starting an election.
 const LONG: Duration = ms(13_000);
-/// Many times what anything takes.
+/// Far longer than any step should take.
 const TIMEOUT: Duration = ms(15_000);
 const CUT: Duration = ms(32_000);
 const KILL: Duration = ms(66_000);
@@ -32,7 +32,7 @@ async fn create(shared: &Shared, partitions: u32) {
     }
 }
 
-/// Publishes so many events with different keys through a node.
+/// Publishes `count` events with different keys through a node.
 async fn publish(node: Channel, count: usize) -> Answer<Vec<Receipt>> {
     let events = (0..count).map(|key| weft_sdk::event(key.to_string(), "x")).collect();
     let request = PublishRequest { topic: TOPIC.into(), events, ..Default::default() };
@@ -45,27 +45,27 @@ async fn publish(node: Channel, count: usize) -> Answer<Vec<Receipt>> {
     results.into_iter().map(|it| receipt(it.result)).collect()
 }
 
-/// The epochs of all partitions, as receipts through the last node have them, and how long these took.
+/// Publishes to all partitions through the last node. Returns the receipts' epochs and the time taken.
 async fn epochs(shared: &Shared) -> Answer<(Vec<u64>, Duration)> {
     let began = Instant::now();
     let receipts = publish(channel(&shared.servers[2]).await?, 64).await?;
     Ok((receipts.iter().map(|receipt| receipt.epoch).collect(), began.elapsed()))
 }
 
-async fn asleep(shared: &Shared) -> Vec<i64> {
+async fn asleep/*=>quiescent_groups*/(shared: &Shared) -> Vec<i64> {
     let counts = join_all((0..3).map(|node| shared.gauge(node, "weft_raft_quiescent_groups"))).await;
     counts.into_iter().map(|count| count.unwrap_or(0)).collect()
 }
 
-async fn until_asleep(shared: &Shared) {
+async fn until_asleep/*=>until_quiescent*/(shared: &Shared) {
     let began = Instant::now();
     while asleep(shared).await != [SHARDS; 3] {
-        assert!(began.elapsed() < TIMEOUT, "asleep: {:?}", asleep(shared).await);
+        assert!(began.elapsed() < TIMEOUT, "quiescent groups: {:?}", asleep(shared).await);
         sleep(ms(500)).await;
     }
 }
 
-async fn rarely(shared: Shared) -> turmoil::Result {
+async fn rarely/*=>publish_rarely*/(shared: Shared) -> turmoil::Result {
     create(&shared, 16).await;
     epochs(&shared).await?;
     until_asleep(&shared).await;
@@ -74,16 +74,16 @@ async fn rarely(shared: Shared) -> turmoil::Result {
     let storm = Instant::now();
     // A receipt does not wait for the last follower.
     sleep(ms(100)).await;
-    assert_eq!(asleep(&shared).await, [0; 3], "what is written to is awake");
+    assert_eq!(asleep(&shared).await, [0; 3], "a publish wakes its shard");
     until_asleep(&shared).await;
     sleep(LONG).await;
     assert_eq!(asleep(&shared).await, [SHARDS; 3]);
 
     let failed = shared.gauge(2, "weft_forward_failed_attempts_total").await?;
     let (after, took) = epochs(&shared).await?;
-    assert!(took < ms(100), "shards that slept took {took:?}");
+    assert!(took < ms(100), "quiescent shards took {took:?}");
     assert_eq!(shared.gauge(2, "weft_forward_failed_attempts_total").await?, failed, "nothing is refused");
-    assert_eq!(after, before, "nobody was elected");
+    assert_eq!(after, before, "there was no election");
 
     until_asleep(&shared).await;
     assert!(storm.elapsed() < CUT, "{:?} is later than the cut", storm.elapsed());
@@ -92,23 +92,23 @@ async fn rarely(shared: Shared) -> turmoil::Result {
 
     assert!(storm.elapsed() + LONG < KILL, "{:?} is too close to the kill", storm.elapsed());
     sleep_until(storm + KILL + ms(10)).await;
-    // What is sent before the death is known has no known outcome.
+    // A publish sent before the crash is detected has an unknown outcome.
     let last = match epochs(&shared).await.ok() {
         Some((last, _)) => last,
         None => epochs(&shared).await?.0,
     };
     let took = storm.elapsed() - KILL;
-    assert!(took < ms(1_500), "shards whose owner died in their sleep took {took:?}");
-    assert!(last.iter().zip(&before).any(|(last, before)| last == before), "those of the living stay: {last:?}");
-    assert_ne!(last, before, "the node has owned something");
+    assert!(took < ms(1_500), "quiescent shards whose leader crashed took {took:?}");
+    assert!(last.iter().zip(&before).any(|(last, before)| last == before), "surviving leaders keep their epochs: {last:?}");
+    assert_ne!(last, before, "the killed node led a shard");
     sleep(ms(2_000)).await;
     until_asleep(&shared).await;
     Ok(())
 }
 
-/// Two nodes do not hear each other for longer than a lease, and later one dies.
+/// The link between two nodes is cut for longer than a lease, and later one node is killed.
 #[test]
-fn shards_sleep_while_nothing_happens_and_wake_for_events_and_faults() {
+fn idle_shards_quiesce_and_wake_for_events_and_faults() {
     let faults = vec![
         (CUT, Fault::Cut { nodes: [0, 1], lasts: LONG + ms(2_000) }),
         (KILL, Fault::Kill { node: 0, away: ms(2_000) }),
@@ -119,7 +119,7 @@ fn shards_sleep_while_nothing_happens_and_wake_for_events_and_faults() {
 /// The mean time of a publish in each run of `crowd`.
 static MEANS: Mutex<Vec<Duration>> = Mutex::new(Vec::new());
 
-/// Publishers that do not know of each other, 5 ms apart, to one partition.
+/// Sends independent publishes to one partition, 5 ms apart.
 async fn crowd(shared: Shared) -> turmoil::Result {
     create(&shared, 1).await;
     let node = channel(&shared.servers[0]).await?;
@@ -132,26 +132,26 @@ async fn crowd(shared: Shared) -> turmoil::Result {
         publish(node.clone(), 1).await.map(|_| began.elapsed())
     };
     let all = join_all((0..300).map(one)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    MEANS.lock().expect("nobody has panicked").push(all.iter().sum::<Duration>() / 300);
+    MEANS.lock().expect("no holder panics").push(all.iter().sum::<Duration>() / 300);
     Ok(())
 }
 
 #[test]
-fn with_several_proposals_under_way_an_event_does_not_wait_for_the_round_before_it() {
+fn pipelined_proposals_reduce_publish_latency() {
     for in_flight_max in [1, 4] {
         let slow = (0..3).map(|node| (ms(0), Fault::SlowLinks { node, up_to: ms(20), lasts: TIMEOUT })).collect();
         conduct(Plan { in_flight_max, ..plan(172, TIMEOUT, slow) }, crowd);
     }
-    let means = MEANS.lock().expect("nobody has panicked");
-    println!("a publish takes {means:?} with 1 and 4 proposals under way");
+    let means = MEANS.lock().expect("no holder panics");
+    println!("a publish takes {means:?} with 1 and 4 proposals in flight");
     assert!(means[1] < means[0].mul_f64(0.95), "{means:?}");
 }
 
-/// Producers at each node, and what each publishes.
+/// The number of producers per node, and of events per producer.
 const PRODUCERS: usize = 16;
 const EVENTS: usize = 40;
 
-/// Producers that publish one event after the other to one partition, while each node dies in turn.
+/// Runs producers that publish single events to one partition, while each node is killed in turn.
 async fn small_publishers(shared: Shared) -> turmoil::Result {
     create(&shared, 1).await;
     let mut producers = Vec::new();
@@ -167,7 +167,7 @@ async fn small_publishers(shared: Shared) -> turmoil::Result {
     let offsets_of = async |producer: &weft_sdk::Producer| -> Answer<Vec<u64>> {
         let mut offsets = Vec::new();
         for number in 0..EVENTS as u32 {
-            // All at one moment, and some of these are those of a death.
+            // All producers send at the same moments, some of which coincide with a kill.
             sleep_until(began + ms(200) * number).await;
             offsets.extend(producer.send(weft_sdk::event("key", "x")).await?.await?.offset);
         }
@@ -190,7 +190,7 @@ fn small_batches_share_frames_and_each_has_its_own_receipt_through_failover() {
     conduct(Plan { gauges: true, ..plan(174, TIMEOUT, kills) }, small_publishers);
 }
 
-/// What `raft.append_bytes` is, by default.
+/// The default of `raft.append_bytes`.
 const APPEND_BYTES: i64 = 4 << 20;
 const LARGE_BYTES: usize = 96 << 10;
 
@@ -210,9 +210,9 @@ async fn outrun(shared: Shared) -> turmoil::Result {
     }
     println!("receipts were at most {ahead} bytes ahead of the journal");
     assert!(ahead > APPEND_BYTES / 2, "the disk does not keep up");
-    assert!(ahead < APPEND_BYTES + 2 * LARGE_BYTES as i64, "the owner waits for it");
+    assert!(ahead < APPEND_BYTES + 2 * LARGE_BYTES as i64, "the leader waits for its disk");
 
-    // The registry does not, nor does a hand-over.
+    // Neither the registry nor a leadership transfer waits for the slow disk.
     let other = shared.connect_surely(1).await;
     let partition = other.topics().describe(TOPIC).await?.partitions.remove(0);
     let began = Instant::now();
@@ -224,9 +224,9 @@ async fn outrun(shared: Shared) -> turmoil::Result {
     Ok(())
 }
 
-/// Its followers are a majority, so no commit needs its disk.
+/// The followers form a majority, so no commit needs the leader's disk.
 #[test]
-fn an_owner_does_not_outrun_its_own_disk() {
+fn leader_does_not_outrun_its_disk() {
     let slow = vec![(ms(0), Fault::SlowSyncs { node: 0, by: ms(200), lasts: 4 * TIMEOUT })];
     conduct(Plan { gauges: true, ..plan(175, 4 * TIMEOUT, slow) }, outrun);
 }

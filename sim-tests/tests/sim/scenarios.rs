@@ -1,4 +1,4 @@
-//! Runs with chosen faults, each for one thing that must hold.
+//! Helpers for all scenarios, and scenarios for elections, disk faults and clock jumps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,33 +20,34 @@ pub(crate) fn plan(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -
     Plan { storm, faults, ..Plan::calm(seed) }
 }
 
-/// The cluster and the random faults of a seed, without clocks that jump: for scenarios about when things happen.
+/// Returns a seed's cluster and random faults without the clock jumps, for scenarios that depend on wall time.
 pub(crate) fn random(seed: u64) -> Plan {
     let Plan { nodes, shards, partitions, mut faults, storm, .. } = Plan::of(seed);
     faults.retain(|(_, fault)| !matches!(fault, Fault::Clock { .. }));
     Plan { nodes, shards, partitions, ..plan(seed, storm, faults) }
 }
 
-/// The runs of a scenario, by their seeds: the first of them, or all where `WEFT_SIM_SEEDS=all` is set, as `cargo xtask proof` does.
+/// Returns the first seed, or all seeds if `WEFT_SIM_SEEDS=all` is set, as in `cargo xtask proof`.
 pub(crate) fn seeds<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
     let count = if std::env::var("WEFT_SIM_SEEDS").is_ok_and(|which| which == "all") { N } else { 1 };
     all.into_iter().take(count)
 }
 
-/// On a thread of its own, since the seed belongs to the thread.
-pub(crate) fn play(plan: Plan) -> Verdict {
+/// Runs a plan with the standard workload. Uses a new thread, because the seed is thread-local.
+pub(crate) fn play/*=>run_unchecked*/(plan: Plan) -> Verdict {
     let verdict = std::thread::spawn(move || run(&plan, &Outputs::default())).join().expect("the simulation ends");
     verdict.expect("no file is involved")
 }
 
-pub(crate) fn sound(plan: Plan) -> Verdict {
+/// Runs a plan with the standard workload, and asserts that all guarantees hold.
+pub(crate) fn sound/*=>run_checked*/(plan: Plan) -> Verdict {
     let verdict = play(plan);
     assert!(verdict.broken.is_empty(), "{:#?}", verdict.broken);
     verdict
 }
 
-/// Has a topic's first partition owned by a node.
-pub(crate) async fn hand_over(client: &weft_sdk::Client, topic: &str, node: &str) {
+/// Makes `node` the leader of a topic's first partition.
+pub(crate) async fn hand_over/*=>transfer_leadership*/(client: &weft_sdk::Client, topic: &str, node: &str) {
     loop {
         if let Ok(topic) = client.topics().describe(topic).await {
             let partition = &topic.partitions[0];
@@ -58,16 +59,16 @@ pub(crate) async fn hand_over(client: &weft_sdk::Client, topic: &str, node: &str
     }
 }
 
-/// Runs a client that checks for itself what it sees. The plan's faults begin once it has set the phase to `Storm`.
-pub(crate) fn conduct<F>(plan: Plan, client: fn(Shared) -> F)
+/// Runs a client that makes its own assertions. The plan's faults begin once it sets the phase to `Storm`.
+pub(crate) fn conduct/*=>run_scenario*/<F>(plan: Plan, client: fn(Shared) -> F)
 where
     F: Future<Output = turmoil::Result> + 'static,
 {
     conduct_then(plan, client, |_| {});
 }
 
-/// The same, and looks at the cluster when the client is done.
-pub(crate) fn conduct_then<F>(plan: Plan, client: fn(Shared) -> F, then: fn(&mut Cluster<'_>))
+/// Like [`run_scenario`], and passes the cluster to `then` when the client has finished.
+pub(crate) fn conduct_then/*=>run_scenario_then*/<F>(plan: Plan, client: fn(Shared) -> F, then: fn(&mut Cluster<'_>))
 where
     F: Future<Output = turmoil::Result> + 'static,
 {
@@ -77,7 +78,7 @@ where
         let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
         cluster.sim.client(CLIENTS, client(shared.clone()));
         while *shared.phase.borrow() < Phase::Storm {
-            cluster.tick(false).expect("the client goes on");
+            cluster.tick(false).expect("the client keeps running");
         }
         cluster.begin();
         while !cluster.tick(true).expect("the client passes") {}
@@ -85,8 +86,8 @@ where
     });
 }
 
-/// When the harness noted something that contains `text` for the first time.
-pub(crate) fn noted(verdict: &Verdict, text: &str) -> Option<Duration> {
+/// Returns the time of the first fault entry that contains `text`.
+pub(crate) fn noted/*=>fault_time*/(verdict: &Verdict, text: &str) -> Option<Duration> {
     verdict.history.iter().find_map(|entry| match &entry.what {
         What::Fault { text: note } if note.contains(text) => Some(Duration::from_micros(entry.at_us)),
         _ => None,
@@ -98,7 +99,7 @@ pub(crate) fn longest_gap(verdict: &Verdict, from: Duration) -> Duration {
     gaps(verdict, from).into_values().max().unwrap_or(Duration::MAX)
 }
 
-/// The same of each partition that has receipts at all.
+/// Returns the longest time without a receipt for each partition that has any receipts.
 pub(crate) fn gaps(verdict: &Verdict, from: Duration) -> BTreeMap<u32, Duration> {
     let end = noted(verdict, "heal").expect("the storm ends");
     let mut last: BTreeMap<u32, Duration> = BTreeMap::new();
@@ -118,7 +119,7 @@ pub(crate) fn gaps(verdict: &Verdict, from: Duration) -> BTreeMap<u32, Duration>
     longest
 }
 
-/// As it must: what such disks have confirmed is not there.
+/// Negative test: writes that lying disks acknowledged are lost.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn p1_breaks_when_disks_lie_and_a_majority_loses_power() {
@@ -128,9 +129,9 @@ fn p1_breaks_when_disks_lie_and_a_majority_loses_power() {
     assert!(verdict.broken.iter().any(confirmed), "{:#?}", verdict.broken);
 }
 
-/// Nobody knows a leader then, and nobody's verdict says that one has died.
+/// After the restart no node knows a leader, and none has declared one dead.
 #[test]
-fn after_a_power_loss_of_all_nodes_the_groups_elect_at_once() {
+fn groups_elect_promptly_after_power_loss_of_all_nodes() {
     let power = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
     let verdict = sound(plan(2, ms(8_000), vec![(ms(3_000), power)]));
     let dark = noted(&verdict, "PowerLoss").expect("the power fails");
@@ -138,9 +139,9 @@ fn after_a_power_loss_of_all_nodes_the_groups_elect_at_once() {
     assert!(gap < ms(4_000), "{gap:?}; Raft's own election takes 6 s at least");
 }
 
-/// The second to die leads while the first, which has just come back, has heard of no leader yet.
+/// The second node is killed while it leads, just after the first has restarted and before that one knows a leader.
 #[test]
-fn a_survivor_that_knows_no_leader_stands_too() {
+fn survivor_without_a_known_leader_campaigns() {
     for (seed, first) in seeds([(3, 0), (4, 1), (5, 2)]) {
         let second = (first + 1) % 3;
         let faults = vec![
@@ -169,38 +170,40 @@ fn a_late_append_from_a_dead_leader_does_not_delay_the_election() {
     }
 }
 
-/// Nothing is closed when a host loses its power: its links are silent, gossip confirms, three pings stay unanswered.
+/// A host that loses power closes no connections. Its links go silent, gossip declares it down, and three pings go
+/// unanswered.
 #[test]
-fn the_shards_of_a_host_that_goes_silent_elect_once_gossip_confirms_it() {
+fn shards_of_a_silent_host_elect_once_gossip_declares_it_down() {
     for (seed, node) in seeds([(6, 0), (7, 1)]) {
         let silent = Fault::Partition { side: vec![node], clients: true, lasts: ms(9_000) };
         let verdict = sound(plan(seed, ms(9_000), vec![(ms(3_000), silent)]));
-        let gap = longest_gap(&verdict, noted(&verdict, "Partition").expect("it was noted"));
+        let gap = longest_gap(&verdict, noted(&verdict, "Partition").expect("the fault was recorded"));
         assert!(gap < ms(5_000), "{gap:?}; Raft's own election takes 6 s at least");
     }
 }
 
-/// What is on its disk may be old, and gossip has met nobody yet: it answers NOT_READY until it knows its cluster.
+/// A restarted node's stored view may be stale, and gossip has found no peers yet. It returns NOT_READY until it knows
+/// its cluster.
 #[test]
-fn a_node_that_comes_back_speaks_of_all_members_or_of_none() {
+fn restarted_node_never_reports_partial_membership() {
     let faults = vec![
         (ms(2_000), Fault::Kill { node: 0, away: ms(1_000) }),
         (ms(5_000), Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) }),
     ];
     let verdict = sound(Plan { producers: 0, ..plan(14, ms(8_000), faults) });
-    let mut told: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+    let mut reported: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     for entry in &verdict.history {
         if let What::Members { node, known } = &entry.what {
-            told.entry(node).or_default().push(*known);
+            reported.entry(node).or_default().push(*known);
         }
     }
-    assert_eq!(told.keys().copied().collect::<Vec<_>>(), ["n1", "n2", "n3"]);
-    assert!(told.values().flatten().all(|known| *known == 3), "{told:?}");
+    assert_eq!(reported.keys().copied().collect::<Vec<_>>(), ["n1", "n2", "n3"]);
+    assert!(reported.values().flatten().all(|known| *known == 3), "{reported:?}");
 }
 
-/// A node joins, replicas move to it, and where a leader's replica moves, the leader hands over first.
+/// Replicas move to a node that joins. If a leader's replica moves, the leader transfers leadership first.
 #[test]
-fn a_leader_that_is_moved_away_hands_over_first() {
+fn leader_transfers_leadership_before_its_replica_moves() {
     let nodes = Plan { nodes: 4, late: 1, shards: 8, partitions: 6, ..Plan::calm(0) };
     let verdict =
         sound(Plan { seed: 6, storm: ms(10_000), faults: vec![(ms(2_000), Fault::Join { node: 3 })], ..nodes });
@@ -208,16 +211,16 @@ fn a_leader_that_is_moved_away_hands_over_first() {
     let moved = verdict.history.iter().any(|entry| matches!(&entry.what, What::Owner { owner, .. } if owner == "n4"));
     assert!(moved, "the new node leads something in the end");
     let gap = longest_gap(&verdict, joined);
-    assert!(gap < ms(1_000), "a hand-over is no failover: {gap:?}");
+    assert!(gap < ms(1_000), "a leadership transfer must be faster than a failover: {gap:?}");
     let failed = verdict.history.iter().find(|entry| matches!(entry.what, What::PublishFail { .. }));
     assert!(failed.is_none(), "{failed:?}");
 }
 
 #[test]
-fn a_disk_that_fails_ends_its_node() {
+fn failing_disk_aborts_its_node() {
     let fault = Fault::FailingDisk { node: 0, lasts: ms(2_000) };
     let verdict = sound(plan(7, ms(6_000), vec![(ms(2_000), fault)]));
-    assert!(noted(&verdict, "n1 ended: aborted: ").is_some(), "a write that fails is not tried again");
+    assert!(noted(&verdict, "n1 ended: aborted: ").is_some(), "a failed write is not retried");
 }
 
 #[test]
@@ -230,48 +233,49 @@ fn full_disks_refuse_publishes_and_lose_nothing() {
     };
     let refused = when(|what| matches!(what, What::PublishFail { error, .. } if error.contains("disk")));
     let refused = refused.expect("publishes are refused at the watermark");
-    let taken = when(|what| matches!(what, What::PublishOk { .. })).expect("publishes are taken");
-    assert!(refused < taken, "and taken again when there is room");
-    assert!(noted(&verdict, "ended").is_none(), "the watermark keeps room for what is under way");
+    let taken = when(|what| matches!(what, What::PublishOk { .. })).expect("publishes are accepted");
+    assert!(refused < taken, "publishes are accepted again once space is free");
+    assert!(noted(&verdict, "ended").is_none(), "the watermark leaves space for writes in flight");
 }
 
-/// At once, with what is committed still to be written: others lead what it led, and it catches up.
+/// The disk fills while committed entries are still unwritten. Other nodes take over its shards, and it catches up
+/// later.
 #[test]
-fn a_disk_that_fills_at_once_stops_nothing() {
+fn suddenly_full_disk_does_not_stop_the_cluster() {
     let full = Fault::FullDisk { node: 0, room: 0, lasts: ms(5_000) };
     let verdict = sound(plan(9, ms(9_000), vec![(ms(2_000), full)]));
-    assert!(noted(&verdict, "ended").is_none(), "no node ends");
+    assert!(noted(&verdict, "ended").is_none(), "no node exits");
     let gap = longest_gap(&verdict, noted(&verdict, "FullDisk").expect("the disk fills"));
-    assert!(gap < ms(4_000), "{gap:?} without a receipt while two disks have room");
+    assert!(gap < ms(4_000), "{gap:?} without a receipt while two disks have space");
 }
 
-/// Nothing can be stored anywhere, and nobody ends: when there is room all goes on.
+/// No node can store anything, but none exits. The cluster resumes once space is free.
 #[test]
-fn disks_that_fill_at_once_everywhere_hold_everything_up_and_lose_nothing() {
+fn suddenly_full_disks_on_all_nodes_stall_but_lose_nothing() {
     let full = |node| (ms(2_000), Fault::FullDisk { node, room: 0, lasts: ms(5_000) });
     let verdict = sound(plan(12, ms(9_000), vec![full(0), full(1), full(2)]));
-    assert!(noted(&verdict, "ended").is_none(), "no node ends");
+    assert!(noted(&verdict, "ended").is_none(), "no node exits");
     let until = noted(&verdict, "FullDisk").expect("the disks fill") + ms(5_000);
     let later = verdict
         .history
         .iter()
         .any(|entry| matches!(entry.what, What::PublishOk { .. }) && Duration::from_micros(entry.at_us) > until);
-    assert!(later, "publishes are taken again");
+    assert!(later, "publishes are accepted again");
 }
 
-/// The owner meets the damage when it is read, and leaves the shard to those that have it whole.
+/// The leader detects the corruption on a read, and leaves the shard to the intact replicas.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn rotten_segments_are_read_elsewhere() {
+fn corrupt_segments_are_served_by_another_replica() {
     let verdict = sound(plan(10, ms(6_000), vec![(ms(3_000), Fault::RottenSegments { node: 0, seed: 1 })]));
     assert!(noted(&verdict, "has flipped").is_some(), "the node had segments");
 }
 
-/// The damage is found by the scrub if nothing else reads it, the replica is fenced, and a new one is filled from the
-/// others. That all disks hold the same at the end, this one too, is P2; that none holds damage, P9.
+/// The scrub finds the corruption if no read does. The replica is fenced and rebuilt from the others. P2 checks that
+/// all disks, including this one, are equal in the end, and P9 that none is corrupt.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn rotten_segments_are_found_and_healed() {
+fn corrupt_segments_are_detected_and_repaired() {
     let rot = |node, seed| (ms(3_000), Fault::RottenSegments { node, seed });
     let verdict = sound(Plan { heals: true, ..plan(12, ms(6_000), vec![rot(0, 1)]) });
     assert!(noted(&verdict, "has flipped").is_some(), "the node had segments");
@@ -281,9 +285,9 @@ fn rotten_segments_are_found_and_healed() {
     assert!(held("n1") > 500 && held("n1") == held("n2"), "{} of {}", held("n1"), held("n2"));
 }
 
-/// Each of the two would count on the other, and together they are the majority. They are replaced one after the other.
+/// The two corrupt replicas form a majority, so neither may rely on the other. They are replaced one at a time.
 #[test]
-fn two_nodes_whose_segments_rot_at_once_are_both_healed() {
+fn repairs_two_nodes_with_simultaneously_corrupt_segments() {
     for seed in seeds([14, 15, 16]) {
         let rot = |node| (ms(3_000), Fault::RottenSegments { node, seed });
         let verdict = sound(Plan { heals: true, producers: 1, ..plan(seed, ms(10_000), vec![rot(0), rot(1)]) });
@@ -294,8 +298,7 @@ fn two_nodes_whose_segments_rot_at_once_are_both_healed() {
     }
 }
 
-/// Time decides when, never who: neither the order of events, nor ownership, nor a group's ack deadlines look at a wall
-/// clock.
+/// Event order, leadership and ack deadlines do not depend on wall clocks.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn wall_clocks_that_jump_by_a_year_delay_nothing() {
@@ -319,18 +322,18 @@ fn wall_clocks_that_jump_by_a_year_delay_nothing() {
             again.extend(given.insert((partition, offset), at).map(|before| at - before));
         }
     }
-    assert!(again.len() > 5, "what is forgotten comes again");
+    assert!(again.len() > 5, "ignored events are redelivered");
     let deadline = group.ack_deadline;
     assert!(again.iter().all(|wait| *wait + ms(100) > deadline && *wait < deadline + ms(1_000)), "{again:?}");
 }
 
-/// The clients lose every node, and what they have sent meanwhile comes at once when they are back.
+/// The clients lose every node. The events that they buffered meanwhile arrive in a burst when they reconnect.
 #[test]
-fn what_waited_for_a_connection_is_taken_once_and_in_order() {
+fn events_buffered_while_disconnected_are_stored_once_in_order() {
     let faults = vec![(ms(2_000), Fault::Partition { side: vec![0, 1, 2], clients: true, lasts: ms(4_000) })];
     let verdict = sound(Plan { partitions: 6, producers: 1, ..plan(11, ms(8_000), faults) });
     let cut = noted(&verdict, "Partition").expect("a cut");
-    let back = noted(&verdict, "pass again").expect("its end");
+    let back = noted(&verdict, "network restored").expect("its end");
     let mut waited = std::collections::BTreeSet::new();
     let mut answered = 0;
     for entry in verdict.history.iter().filter(|entry| entry.who == "producer-0") {
@@ -345,34 +348,36 @@ fn what_waited_for_a_connection_is_taken_once_and_in_order() {
 }
 
 #[test]
-fn a_link_that_survives_a_dead_one_says_that_its_peer_lives() {
-    // Of two links to a peer one was held for dead behind a one-way partition, and nothing was sent there ever after.
+fn surviving_link_keeps_its_peer_alive() {
+    // Regression: one of two links to a peer was declared dead during a one-way partition, and nothing was sent to that
+    // peer again.
     sound(Plan::of(22));
 }
 
-/// The longest time that a producer had no receipt of a partition that it published to, while a fault lasted.
+/// Returns the longest wait for a receipt among the producers' publishes that began before the fault ended.
 fn longest_wait(verdict: &Verdict, from: Duration, lasts: Duration) -> Duration {
-    let mut asked: BTreeMap<u64, Duration> = BTreeMap::new();
+    let mut sent_at: BTreeMap<u64, Duration> = BTreeMap::new();
     let mut longest = Duration::ZERO;
     for entry in &verdict.history {
         let at = Duration::from_micros(entry.at_us);
         match entry.what {
             What::PublishInvoke { id, .. } if entry.who.starts_with("producer") && at < from + lasts => {
-                asked.insert(id, at);
+                sent_at.insert(id, at);
             }
             What::PublishOk { id, .. } => {
-                longest = longest.max(asked.remove(&id).map_or(Duration::ZERO, |asked| at - asked));
+                longest = longest.max(sent_at.remove(&id).map_or(Duration::ZERO, |sent_at| at - sent_at));
             }
             _ => {}
         }
     }
-    assert!(asked.is_empty(), "{} publishes have no receipt", asked.len());
+    assert!(sent_at.is_empty(), "{} publishes have no receipt", sent_at.len());
     longest
 }
 
-/// The second node leads partitions that a publisher at the first one writes to; the third node reaches both. The cut lasts to the end.
+/// The second node leads partitions that a publisher on the first node writes to. The third node reaches both. The cut
+/// lasts to the end.
 #[test]
-fn a_node_that_is_cut_off_from_an_owner_sends_its_publishers_elsewhere() {
+fn node_cut_off_from_a_leader_redirects_its_publishers() {
     const LASTS: Duration = ms(21_000);
     let cut = Fault::Cut { nodes: [0, 1], lasts: LASTS };
     let verdict = sound(Plan { partitions: 6, producers: 1, ..plan(61, ms(24_000), vec![(ms(3_000), cut)]) });

@@ -1,4 +1,4 @@
-//! A topic with a schema while nodes die: whoever takes an event checks it, also a node that has just come back.
+//! Schema validation while nodes crash. Every node validates the events that it accepts, even right after a restart.
 
 use http::{Method, Request};
 use tokio::time::sleep;
@@ -15,14 +15,14 @@ const TOPIC: &str = "orders";
 const SCHEMA: &str = r#"{"type": "object", "required": ["total"], "properties": {"total": {"type": "integer"}}}"#;
 const EVENTS: u64 = 120;
 
-/// What the topic's schema says of an event.
+/// Whether an event matches the topic's schema.
 #[derive(Clone, Copy, PartialEq)]
-enum Says {
-    Fits,
-    DoesNot,
+enum Says/*=>Validity*/ {
+    Fits/*=>Valid*/,
+    DoesNot/*=>Invalid*/,
 }
 
-/// Publishes through one node after the other until one of them says what comes of it: true if the event is stored.
+/// Publishes through each node in turn until one gives a definite result. Returns true if the event is stored.
 async fn publish(servers: &[String], id: String, data: String) -> bool {
     for server in servers.iter().cycle() {
         let request = Request::builder().method(Method::POST).header("content-type", "application/json");
@@ -57,16 +57,16 @@ async fn client(shared: Shared) -> turmoil::Result {
     while client.schemas().set(TOPIC, definition.clone(), Compatibility::Unspecified).await.is_err() {
         sleep(ms(100)).await;
     }
-    // All nodes know it by then.
+    // Wait until all nodes have the schema.
     sleep(ms(1_000)).await;
     shared.phase.send_replace(Phase::Storm);
     let mut servers = shared.servers.clone();
     for number in 0..EVENTS {
         servers.rotate_left(1);
-        for (says, total) in [(Says::Fits, "7"), (Says::DoesNot, "\"much\"")] {
-            let id = format!("{number}-{}", if says == Says::Fits { "good" } else { "bad" });
+        for (validity, total) in [(Says::Fits, "7"), (Says::DoesNot, "\"much\"")] {
+            let id = format!("{number}-{}", if validity == Says::Fits { "good" } else { "bad" });
             let taken = publish(&servers, id.clone(), format!(r#"{{"total": {total}}}"#)).await;
-            assert_eq!(taken, says == Says::Fits, "{id}");
+            assert_eq!(taken, validity == Says::Fits, "{id}");
         }
         sleep(ms(50)).await;
     }
@@ -81,7 +81,7 @@ async fn client(shared: Shared) -> turmoil::Result {
 }
 
 #[test]
-fn only_events_that_fit_are_stored_while_nodes_die() {
+fn stores_only_valid_events_while_nodes_crash() {
     for seed in seeds([181, 182]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_500, 0), kill(4_000, 1), kill(6_500, 2)];

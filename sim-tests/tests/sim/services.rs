@@ -1,4 +1,4 @@
-//! Requests to an HTTP service whose instances die while they have some: a request is made again only where that is honest.
+//! An HTTP service whose instances crash with requests in flight. A request is retried only if that is safe.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,14 +24,14 @@ const SHOPS: [&str; 2] = ["shop-1", "shop-2"];
 const PORT: u16 = 8080;
 const SERVICE: &str = "http:shop";
 const HOST: &str = "shop.example";
-/// How long an instance thinks: a request is mostly with it when it dies.
+/// The work time per request. It is long, so that an instance usually has requests in flight when it crashes.
 const WORK_MS: u64 = 150;
-/// Clients that ask at a time, and what each of them asks.
+/// The number of concurrent clients, and of requests per client.
 const CLIENTS_MAX: u64 = 8;
 const REQUESTS: u64 = 80;
 
-/// How often each request has come to an instance.
-type Ran = Arc<Mutex<BTreeMap<String, u32>>>;
+/// How often each request has reached an instance, by path.
+type Ran/*=>RunCounts*/ = Arc<Mutex<BTreeMap<String, u32>>>;
 
 async fn serve(ran: Ran) -> turmoil::Result {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
@@ -39,7 +39,7 @@ async fn serve(ran: Ran) -> turmoil::Result {
         let (stream, _) = listener.accept().await?;
         let ran = ran.clone();
         let service = tower::service_fn(move |request: Request<Incoming>| {
-            *ran.lock().expect("nobody panics").entry(request.uri().path().to_owned()).or_default() += 1;
+            *ran.lock().expect("no holder panics").entry(request.uri().path().to_owned()).or_default() += 1;
             async {
                 sleep(ms(WORK_MS)).await;
                 Ok::<_, http::Error>(Response::new("done".to_owned()))
@@ -47,19 +47,19 @@ async fn serve(ran: Ran) -> turmoil::Result {
         });
         tokio::spawn(async move {
             let server = auto::Builder::new(TokioExecutor::new());
-            // It ends with the node that has it.
+            // The connection fails when the node closes it.
             let _ = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)).await;
         });
     }
 }
 
-/// The status with which a node answers a request, on a connection of its own.
-async fn ask(server: &str, method: Method, path: &str) -> anyhow::Result<u16> {
+/// Sends a request to a node on a new connection, and returns the status.
+async fn ask/*=>request_status*/(server: &str, method: Method, path: &str) -> anyhow::Result<u16> {
     let address: SocketAddr = server.parse()?;
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(async move {
-        // Its answer says that it has ended.
+        // Connection errors surface in the response.
         let _ = connection.await;
     });
     let body = if method == Method::POST { "an order" } else { "" };
@@ -67,7 +67,7 @@ async fn ask(server: &str, method: Method, path: &str) -> anyhow::Result<u16> {
     Ok(timeout(ms(20_000), sender.send_request(request)).await??.status().as_u16())
 }
 
-/// Orders and looks, in turn, and judges each answer. How many orders have an outcome that nobody knows.
+/// Alternates POST and GET requests and checks each response. Returns the number of POSTs with an unknown outcome.
 async fn shop(servers: Vec<String>, number: u64, ran: Ran) -> anyhow::Result<u32> {
     let mut unknown = 0;
     for turn in 0..REQUESTS {
@@ -75,16 +75,16 @@ async fn shop(servers: Vec<String>, number: u64, ran: Ran) -> anyhow::Result<u32
         let path = format!("/{number}/{turn}");
         let method = if turn % 2 == 0 { Method::POST } else { Method::GET };
         let status = ask(server, method.clone(), &path).await?;
-        let times = ran.lock().expect("nobody panics").get(&path).copied().unwrap_or(0);
+        let times = ran.lock().expect("no holder panics").get(&path).copied().unwrap_or(0);
         match (method, status) {
-            (Method::GET, 200) => assert!(times > 0, "{path} was answered by nobody"),
+            (Method::GET, 200) => assert!(times > 0, "{path} succeeded without reaching an instance"),
             (Method::POST, 200) => assert_eq!(times, 1, "{path} has run, and only once"),
-            // An instance has died with it.
+            // An instance crashed during the request.
             (Method::POST, 502) => {
                 assert!(times <= 1, "{path} has run {times} times");
                 unknown += 1;
             }
-            (method, status) => panic!("{method} {path}: {status}, although one instance lives"),
+            (method, status) => panic!("{method} {path}: {status}, although one instance is up"),
         }
     }
     Ok(unknown)
@@ -108,13 +108,13 @@ async fn client(shared: Shared, ran: Ran) -> turmoil::Result {
     for client in clients {
         unknown += client.await??;
     }
-    assert!(unknown > 0, "an instance has died with an order");
+    assert!(unknown > 0, "an instance crashed during a POST");
     Ok(())
 }
 
-/// One instance after the other dies with what it has, and comes back.
+/// The instances take turns to crash with requests in flight, and restart.
 #[test]
-fn orders_run_once_and_looks_are_always_answered_while_instances_die() {
+fn posts_run_at_most_once_and_gets_succeed_while_instances_crash() {
     for seed in seeds([201, 202]) {
         seeded(seed, move || {
             let plan = Plan::calm(seed);

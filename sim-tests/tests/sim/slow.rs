@@ -1,5 +1,5 @@
-//! Peers that answer nothing, or late, under load: calls of other services go on, deadlines hold, and what is on its way
-//! stays bounded.
+//! Unresponsive and slow peers under load. Calls to other services continue, deadlines hold, and the calls in flight
+//! stay bounded.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -18,27 +18,27 @@ use super::host::seeded;
 use super::instances::{Answer, connect};
 use super::scenarios::{ms, seeds};
 
-/// The host of an instance that takes calls and answers none, and its port.
+/// The host and port of an instance that accepts calls but never responds.
 const MUTE: &str = "mute";
 const PORT: u16 = 9000;
 /// Streams that it allows on one connection.
 const STREAMS_MAX: u32 = 4;
-/// What `calls.connections_max` is, by default.
+/// The default of `calls.connections_max`.
 const CONNECTIONS_MAX: usize = 16;
-/// Services: of the mute instance, and of one whose home is another node.
+/// The mute instance's service, and a service whose instance has another home node.
 const MUTE_SERVICE: &str = "sim.Mute";
 const OTHER_SERVICE: &str = "sim.Other";
-/// Calls under way at one time.
+/// The number of concurrent calls.
 const LOAD: usize = 100;
 const TIMEOUT: Duration = ms(400);
-/// What an end may take beyond its deadline, and a call of an idle instance altogether, over all hops.
+/// The most that a call may overrun its deadline, and the most that a call to an idle instance may take over all hops.
 const LATE_MAX: Duration = ms(100);
-/// One way over the link that is slow.
+/// The one-way latency of the slow link.
 const SLOW: Duration = ms(300);
 
-/// Calls that the mute instance has at one time.
+/// The current and peak number of calls at the mute instance.
 #[derive(Default)]
-struct Held {
+struct Held/*=>ConcurrentCalls*/ {
     now: AtomicUsize,
     most: AtomicUsize,
 }
@@ -65,7 +65,7 @@ async fn mute(held: Arc<Held>) -> turmoil::Result {
     }
 }
 
-/// Registers an instance at the node that becomes its home; the cluster may still be being founded.
+/// Registers an instance at the node that becomes its home. Retries while the cluster is bootstrapping.
 async fn register(node: &str, service: &str, address: String) {
     let request = RegisterInstanceRequest { service: service.into(), address, ..Default::default() };
     let register = async || -> Answer<()> {
@@ -77,7 +77,8 @@ async fn register(node: &str, service: &str, address: String) {
     }
 }
 
-/// Calls of one service until dropped, many at a time; each must end by its deadline, however it ends.
+/// Makes concurrent calls to a service until the result is dropped. Each call must end by its deadline, with any
+/// outcome.
 fn load(caller: &Arc<Caller>, service: Option<&'static str>) -> JoinSet<()> {
     let mut loaders = JoinSet::new();
     for _ in 0..LOAD {
@@ -94,8 +95,8 @@ fn load(caller: &Arc<Caller>, service: Option<&'static str>) -> JoinSet<()> {
     loaders
 }
 
-/// Calls of a service whose instance is well, one after the other for two seconds: none may notice the load.
-async fn goes_on(node: &str, service: Option<&'static str>) -> Answer<()> {
+/// Calls a healthy service sequentially for two seconds. The load must not delay any of these calls.
+async fn goes_on/*=>assert_unaffected*/(node: &str, service: Option<&'static str>) -> Answer<()> {
     let caller = Caller::connect(node).await?;
     let start = Instant::now();
     while start.elapsed() < ms(2_000) {
@@ -108,8 +109,8 @@ async fn goes_on(node: &str, service: Option<&'static str>) -> Answer<()> {
     Ok(())
 }
 
-/// Waits until calls of a service are answered.
-async fn is_there(node: &str, service: Option<&'static str>) -> Answer<()> {
+/// Waits until a call to the service succeeds.
+async fn is_there/*=>wait_until_available*/(node: &str, service: Option<&'static str>) -> Answer<()> {
     let caller = Caller::connect(node).await?;
     while !matches!(caller.call(Call { service, ..Call::default() }).await, Outcome::Answered(_)) {
         sleep(ms(20)).await;
@@ -126,7 +127,7 @@ async fn client(nodes: Vec<String>, held: Arc<Held>, slow: Arc<AtomicBool>) -> A
         is_there(&nodes[1], service).await?;
     }
 
-    // Through the home node, and over its link: another instance of the same home is called on.
+    // Apply the load at the home node, then over its link. Another instance with the same home must keep serving.
     for node in &nodes[..2] {
         let loaders = load(&Arc::new(Caller::connect(node).await?), Some(MUTE_SERVICE));
         goes_on(node, None).await?;
@@ -137,7 +138,7 @@ async fn client(nodes: Vec<String>, held: Arc<Held>, slow: Arc<AtomicBool>) -> A
         assert_eq!(held.now.load(Ordering::SeqCst), 0, "all are cancelled there");
     }
 
-    // The link to the home node takes longer than the calls may.
+    // The link to the home node is slower than the calls' deadline.
     slow.store(true, Ordering::SeqCst);
     sleep(ms(10)).await;
     let loaders = load(&Arc::new(Caller::connect(&nodes[1]).await?), None);
@@ -147,8 +148,8 @@ async fn client(nodes: Vec<String>, held: Arc<Held>, slow: Arc<AtomicBool>) -> A
     is_there(&nodes[1], None).await
 }
 
-/// Ends the load; what has failed of it fails the test.
-async fn ended(mut loaders: JoinSet<()>) {
+/// Stops the load, and fails the test if any of its tasks panicked.
+async fn ended/*=>stop_load*/(mut loaders: JoinSet<()>) {
     loaders.abort_all();
     while let Some(ended) = loaders.join_next().await {
         assert!(ended.is_ok() || ended.as_ref().is_err_and(|error| error.is_cancelled()), "{ended:?}");
@@ -156,7 +157,7 @@ async fn ended(mut loaders: JoinSet<()>) {
 }
 
 #[test]
-fn peers_that_are_slow_or_mute_hold_up_nobody_else() {
+fn slow_or_mute_peers_do_not_delay_other_calls() {
     for seed in seeds([31, 32]) {
         seeded(seed, move || {
             let mut cluster = Cluster::new(&Plan::calm(seed), History::default()).expect("a cluster");

@@ -1,5 +1,5 @@
-//! A WebSocket outlives the nodes that it is not connected to, and ends with its own: its client goes on at another one.
-//! A consumer whose socket breaks has failed its deliveries.
+//! A WebSocket survives the failure of other nodes. If its own node fails, the client resumes on another one. A
+//! consumer's broken socket counts as a failure of its deliveries.
 
 use std::net::SocketAddr;
 
@@ -17,22 +17,22 @@ use super::scenarios::{conduct, ms, plan, seeds};
 
 const TOPIC: &str = "live";
 const EVENTS: u64 = 300;
-/// Events pause while owners are elected; a node that has died is noticed before this.
+/// The longest allowed silence. Events pause during elections, but a dead node is detected sooner than this.
 const SILENCE_MS: u64 = 8_000;
 
-/// An observer's socket at a node that goes on behind `last`.
+/// Opens an observer's socket at a node, resuming after event ID `last`.
 async fn open(server: &str, last: &str) -> anyhow::Result<WebSocketStream<TcpStream>> {
     let address: SocketAddr = server.parse()?;
     let stream = timeout(ms(1_000), TcpStream::connect(address)).await??;
-    let asked = client_async(format!("ws://{server}/v1/topics/{TOPIC}/ws?from={last}"), stream);
-    Ok(timeout(ms(5_000), asked).await??.0)
+    let handshake = client_async(format!("ws://{server}/v1/topics/{TOPIC}/ws?from={last}"), stream);
+    Ok(timeout(ms(5_000), handshake).await??.0)
 }
 
-/// Reads until the socket ends, or all events are there.
+/// Reads until the socket closes or all events have arrived.
 async fn read(mut socket: WebSocketStream<TcpStream>, last: &mut String, seen: &mut Vec<u64>) -> anyhow::Result<()> {
     while seen.len() < EVENTS as usize {
         let message = timeout(ms(SILENCE_MS), socket.next()).await.expect("a socket is never silent for long");
-        // It ends with its node: in order, or not.
+        // The socket closes with its node, cleanly or not.
         let Some(Ok(message)) = message else { return Ok(()) };
         let Message::Text(text) = message else { continue };
         let frame: serde_json::Value = serde_json::from_str(&text)?;
@@ -84,12 +84,12 @@ async fn client(shared: Shared) -> turmoil::Result {
     sleep(ms(500)).await;
     shared.phase.send_replace(Phase::Storm);
     publish(&client).await?;
-    assert_eq!(observer.await??, 2, "the death of its own node ended the first, and no other's did");
+    assert_eq!(observer.await??, 2, "only the crash of its own node closes a socket");
     Ok(())
 }
 
 #[test]
-fn a_socket_ends_with_its_own_node_alone() {
+fn socket_closes_only_if_its_own_node_fails() {
     for seed in seeds([191, 192]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_500, 1), kill(4_500, 2), kill(8_000, 0)];

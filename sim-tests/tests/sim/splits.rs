@@ -54,7 +54,7 @@ async fn serve(host: &'static str, world: SharedWorld) -> turmoil::Result {
             let is_stalled = host.starts_with(STALLED);
             if is_stalled {
                 let seen = (request.method().clone(), request.headers().contains_key("weft-mirror"));
-                world.lock().expect("nobody panics").stalled_requests.push(seen);
+                world.lock().expect("no holder panics").stalled_requests.push(seen);
             }
             async move {
                 if is_stalled {
@@ -151,7 +151,7 @@ async fn scenario(shared: Shared, world: SharedWorld) -> anyhow::Result<()> {
     sleep(ms(3_000)).await;
     check_routes_and_keys(servers).await?;
 
-    let crash = async |host| world.lock().expect("nobody panics").crash = Some(host);
+    let crash = async |host| world.lock().expect("no holder panics").crash = Some(host);
     let deregister = async |host| services.deregister(SERVICE, &address(host)).await.expect("it is registered");
     let shares = [
         canary_percent(servers, register(&client, &["v1-b", "v1-c", "v2-b"])).await?,
@@ -162,7 +162,7 @@ async fn scenario(shared: Shared, world: SharedWorld) -> anyhow::Result<()> {
     let without_canary = canary_percent(servers, crash("v2-b")).await?;
     ensure!(without_canary < 1.0, "a crashed canary served {without_canary}%");
 
-    let copies = &world.lock().expect("nobody panics").stalled_requests;
+    let copies = &world.lock().expect("no holder panics").stalled_requests;
     ensure!(copies.iter().all(|copy| *copy == (Method::GET, true)), "the mirror received {copies:?}");
     ensure!((64..2_000).contains(&copies.len()), "the stalled mirror received {} of 2,400 copies", copies.len());
     Ok(())
@@ -184,7 +184,7 @@ fn a_canary_keeps_its_share_while_instances_come_and_go() {
             let scenario = scenario(shared, world.clone());
             cluster.sim.client(CLIENTS, async move { Ok(scenario.await?) });
             while !cluster.tick(false).expect("the client passes") {
-                let crashed = world.lock().expect("nobody panics").crash.take();
+                let crashed = world.lock().expect("no holder panics").crash.take();
                 if let Some(host) = crashed {
                     cluster.sim.crash(host);
                 }

@@ -1,4 +1,4 @@
-//! Shards that are handed over: what is under way then, and successors that do not take over.
+//! Leadership transfers: requests in flight, and successors that fail before they take over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,26 +11,27 @@ use weft_sim::run::Verdict;
 
 use crate::scenarios::{gaps, ms, noted, plan, seeds, sound};
 
-/// The workload's topic is the first that is made.
+/// The workload's topic is the first to be created.
 const TOPIC: TopicId = TopicId(1);
-/// Shards in which the others lead must take writes again so soon, whatever becomes of the node that they were handed to.
+/// Shards that other nodes lead must accept writes again within this time, whatever happens to the successor.
 const GAP_MAX: Duration = ms(2_000);
-/// Within this each node has been asked who owns what.
+/// The auditors poll every node's view of the leaders within this time.
 const AUDITED: Duration = ms(600);
 
-/// All shards are handed to one node, which is struck at every stage of that, from the question to its first epoch.
-fn struck(seed: u64, after_ms: u64, paused: bool) -> Plan {
+/// Returns a plan that transfers all shards to one node, and kills or pauses it `after_ms` into the transfer.
+fn struck/*=>failing_successor*/(seed: u64, after_ms: u64, paused: bool) -> Plan {
     let fault = Fault::DeadSuccessor { node: seed as usize % 3, after: ms(after_ms), paused, away: ms(9_000) };
     plan(seed, ms(8_000), vec![(ms(3_000), fault)])
 }
 
-/// The longest time without a receipt after `fault`: of partitions that were to be handed to the node, and of those that it led
-/// itself by then. It may have taken over moments before: the next audit tells that, or, if nobody had heard of it, the epoch that
-/// is missing before the next owner's.
+/// Returns the longest time without a receipt after `fault`, for partitions that were being transferred to the
+/// successor and for those that it already led. It may have taken over moments before the fault. The next audit shows
+/// that, or, if no node had learned of it, a skipped epoch before the next leader's.
 fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Duration) {
-    let (successor, began) = (format!("n{}", seed % 3 + 1), noted(verdict, fault).expect("the successor is struck"));
+    let successor = format!("n{}", seed % 3 + 1);
+    let began = noted(verdict, fault).expect("the successor fails");
     let mut owners: BTreeMap<u32, (u64, &str)> = BTreeMap::new();
-    let mut unheard = BTreeSet::new();
+    let mut unobserved = BTreeSet::new();
     for entry in &verdict.history {
         if let What::Owner { shard, owner, epoch, .. } = &entry.what {
             let newest = owners.entry(*shard).or_default();
@@ -38,7 +39,7 @@ fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Durati
                 *newest = (*newest).max((*epoch, owner));
             } else if *epoch > newest.0 {
                 if *epoch > newest.0 + 1 {
-                    unheard.insert(*shard);
+                    unobserved.insert(*shard);
                 }
                 // Only the next one counts.
                 newest.0 = u64::MAX;
@@ -50,18 +51,19 @@ fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Durati
     let mut own = Duration::ZERO;
     for (index, gap) in gaps(verdict, began) {
         let shard = hashing::shard_of(PartitionId { topic: TOPIC, index }, shards);
-        let led = owners[&shard.0].1 == successor || unheard.contains(&shard.0);
+        let led = owners[&shard.0].1 == successor || unobserved.contains(&shard.0);
         let of = if led { &mut own } else { &mut moved };
         *of = gap.max(*of);
     }
     (moved, own)
 }
 
-/// Who hands over goes on where the successor does not take over, and is elected anew where it has voted for the successor.
+/// If the successor does not take over, the old leader continues. If it has already voted for the successor, it is
+/// elected again.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn a_successor_that_dies_costs_no_more_than_its_death() {
-    // Near the question, and near its first epoch.
+fn killed_successor_delays_writes_only_until_its_death_is_detected() {
+    // Kill it soon after the transfer request, and near its first epoch.
     let early = seeds([(91, 10), (92, 25), (96, 5)]);
     let late = seeds([(93, 50), (97, 35), (98, 80)]);
     let all: Vec<_> = early
@@ -73,17 +75,17 @@ fn a_successor_that_dies_costs_no_more_than_its_death() {
 }
 
 #[test]
-fn a_successor_that_stands_still_costs_no_more_than_its_silence() {
+fn paused_successor_delays_writes_only_until_it_is_declared_dead() {
     let all: Vec<_> = seeds([(95, 40), (94, 15), (99, 5), (100, 80)])
         .map(|(seed, after_ms)| (seed, moved_and_own(&sound(struck(seed, after_ms, true)), seed, "Pause")))
         .collect();
-    // What it led itself waits for the verdict that it is dead, as without a hand-over.
+    // Shards that the successor already led wait until it is declared dead, as they would without a transfer.
     assert!(all.iter().all(|(_, (moved, own))| *moved < GAP_MAX && *own < ms(4_000)), "{all:?}");
 }
 
-/// What was proposed is answered before a shard is handed over, and what was not is for its next owner.
+/// Proposed writes get their receipts before the leadership transfer, and the others go to the next leader.
 #[test]
-fn a_rolling_restart_costs_no_publish() {
+fn rolling_restart_fails_no_publish() {
     for seed in seeds([101, 102]) {
         let stop = |node| (ms(3_000 + 5_000 * node as u64), Fault::Stop { node });
         let verdict = sound(plan(seed, ms(16_000), vec![stop(0), stop(1), stop(2)]));

@@ -1,4 +1,4 @@
-//! Thrift calls under chosen faults, beside those of gRPC. That each has one honest outcome is checked in every run (P8).
+//! Thrift calls under chosen faults, alongside gRPC calls. Every run also checks P8.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use weft_sim::workload::thrift::{GIVEN_UP, LONG_WORK_MS, ONEWAY};
 use super::calls::{Call, answered_by, calls};
 use super::scenarios::{ms, noted, plan, sound};
 
-/// A run with Thrift clients, and their calls. Little else happens.
+/// Runs a plan with Thrift clients and no idempotent producers. Returns the report and the Thrift calls.
 fn run(plan: Plan) -> (Verdict, Vec<Call>) {
     let verdict = sound(Plan { thrift: true, producers: 0, ..plan });
     let calls = calls(&verdict).into_iter().filter(|call| call.who == "thrift-caller").collect();
@@ -17,48 +17,48 @@ fn run(plan: Plan) -> (Verdict, Vec<Call>) {
 }
 
 #[test]
-fn a_calm_cluster_answers_thrift_calls_and_tells_instances_when_nobody_waits() {
+fn healthy_cluster_serves_thrift_calls_and_propagates_cancellation() {
     let (_, calls) = run(Plan { storm: ms(10_000), ..Plan::calm(71) });
-    // The first come before the service is registered.
+    // The first calls arrive before the service is registered.
     let mut known = calls.iter().skip_while(|call| !call.answered).peekable();
     assert!(known.peek().is_some());
     let mut answered = 0;
     let mut oneway = 0;
-    let mut given_up = 0;
+    let mut abandoned = 0;
     for call in known {
         match call.error.as_str() {
             "" => answered += 1,
             ONEWAY => oneway += 1,
             GIVEN_UP => {
-                let cancelled = call.cancelled.expect("its instance is told that nobody waits");
+                let cancelled = call.cancelled.expect("the instance sees the cancellation");
                 assert!(cancelled < call.ended.expect("an outcome") + ms(300), "{call:?}");
-                given_up += 1;
+                abandoned += 1;
             }
             _ => panic!("{call:?}"),
         }
         assert_eq!(call.ran.len(), 1, "{call:?}");
         assert!(call.work_ms == LONG_WORK_MS || call.took() < ms(500), "{call:?}");
     }
-    assert!(answered > 60 && oneway > 3 && given_up > 0, "{answered}, {oneway}, {given_up}");
+    assert!(answered > 60 && oneway > 3 && abandoned > 0, "{answered}, {oneway}, {abandoned}");
 }
 
 #[test]
-fn thrift_calls_go_on_when_a_home_dies_under_them() {
+fn thrift_calls_continue_after_a_home_node_crash() {
     let faults = vec![(ms(3_000), Fault::Kill { node: 0, away: ms(9_000) })];
     let (verdict, calls) = run(plan(72, ms(13_000), faults));
-    let killed = noted(&verdict, "Kill").expect("the kill was noted");
+    let killed = noted(&verdict, "Kill").expect("the kill was recorded");
     assert!(answered_by(&calls, "i1", Duration::ZERO, killed) > 5);
-    assert!(answered_by(&calls, "i2", killed + ms(300), killed + ms(4_000)) > 5, "the other one goes on");
+    assert!(answered_by(&calls, "i2", killed + ms(300), killed + ms(4_000)) > 5, "the other instance keeps serving");
     assert!(answered_by(&calls, "i1", killed + ms(5_000), killed + ms(9_000)) > 5, "it has found another home");
 }
 
-/// Its host is gone with it: nobody refuses the connections that are tried, and a call waits for each.
+/// The instance's host is down too, so connection attempts are not refused, and a call waits for each to time out.
 #[test]
-fn a_thrift_instance_that_flaps_is_left_alone_and_found_again() {
+fn flapping_thrift_instance_is_avoided_until_it_recovers() {
     let away = ms(4_000);
     let flap = |at| (ms(at), Fault::Instance { instance: 0, away });
     let (verdict, calls) = run(plan(73, ms(27_000), vec![flap(3_000), flap(9_000)]));
-    let killed = noted(&verdict, "Instance").expect("it was noted");
+    let killed = noted(&verdict, "Instance").expect("the fault was recorded");
     let after = killed + ms(2_000);
     let back = killed + away;
     let during: Vec<&Call> = calls.iter().filter(|call| call.invoked > after && call.invoked < back).collect();
@@ -70,7 +70,7 @@ fn a_thrift_instance_that_flaps_is_left_alone_and_found_again() {
     assert!(returned > 0 && warm > 5, "it is called again: {returned} times at first, then {warm} times");
 }
 
-/// Nobody is told what became of a oneway call: so it runs once, or not at all (P8), and most run.
+/// A oneway call's outcome is never reported, so it runs at most once (P8). Most must still run.
 #[test]
 fn oneway_calls_run_at_most_once_while_their_instances_and_homes_die() {
     let mut faults = Vec::new();
@@ -84,9 +84,9 @@ fn oneway_calls_run_at_most_once_while_their_instances_and_homes_die() {
     assert!(oneway.len() > 10 && ran * 2 > oneway.len(), "{ran} of {} ran", oneway.len());
 }
 
-/// `thrift.call_timeout` stands for the deadline that framed binary cannot carry.
+/// `thrift.call_timeout` substitutes for the deadline that the framed binary protocol cannot carry.
 #[test]
-fn a_thrift_call_ends_when_the_doors_timeout_is_over() {
+fn thrift_call_ends_at_the_listeners_timeout() {
     let (_, calls) = run(Plan { thrift_timeout: ms(100), storm: ms(10_000), ..Plan::calm(75) });
     let late: Vec<&Call> = calls.iter().filter(|call| call.error.starts_with("DEADLINE")).collect();
     assert!(!late.is_empty());

@@ -1,5 +1,5 @@
-//! Schedules and delayed events while owners die: the ticks are dense and once, and a ticket becomes exactly one offset or one
-//! cancellation.
+//! Schedules and delayed events during leader failovers. Each tick is stored once, without gaps, and each ticket
+//! resolves to exactly one offset or one cancellation.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const TICKS: &str = "ticks";
 const EVENTS: i64 = 300;
 const EVERY_MS: u64 = 10_000;
 
-/// All that a topic holds.
+/// Reads all events of a topic.
 async fn stored(client: &Client, topic: &str) -> anyhow::Result<Vec<Event>> {
     let mut observer = client.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
     let mut events = Vec::new();
@@ -51,7 +51,7 @@ async fn client(shared: Shared) -> turmoil::Result {
     let mut tickets = Vec::new();
     for number in 0..EVENTS {
         let event = weft_sdk::event(format!("k{number}"), number.to_string());
-        // Some of them are due while others are still published, and while owners die.
+        // Some events become due while others are still being published, and during the crashes.
         let sent = producer.send(Event { deliver_at_ms: now + number * 37 % 9_000, ..event }).await?;
         tickets.push((number, sent));
         sleep(ms(10)).await;
@@ -63,10 +63,10 @@ async fn client(shared: Shared) -> turmoil::Result {
         let Some(ticket) = receipt.ticket else { continue };
         if number % 3 == 0 {
             loop {
-                // A ticket may have ended before this, but then it says how.
+                // The ticket may already have fired. The response then reports that state.
                 match client.schedules().cancel(DELAYED, receipt.partition, ticket).await {
-                    Ok(told) => {
-                        ended.insert(number, told.state() == TicketState::Cancelled);
+                    Ok(status) => {
+                        ended.insert(number, status.state() == TicketState::Cancelled);
                         break;
                     }
                     Err(_) => sleep(ms(100)).await,
@@ -90,13 +90,13 @@ async fn client(shared: Shared) -> turmoil::Result {
     let dense: Vec<String> = (1..=ticks.len()).map(|number| number.to_string()).collect();
     assert_eq!(numbers, dense, "each tick once, in order");
     let at = |event: &Event| event.headers["weft-tick-ms"].parse::<u64>().expect("a time");
-    assert!(ticks.windows(2).all(|pair| at(&pair[1]) - at(&pair[0]) == EVERY_MS), "none is left out");
+    assert!(ticks.windows(2).all(|pair| at(&pair[1]) - at(&pair[0]) == EVERY_MS), "no tick is skipped");
     assert!(ticks.len() >= 3, "{} ticks", ticks.len());
     Ok(())
 }
 
 #[test]
-fn ticks_and_tickets_end_once_while_owners_die() {
+fn ticks_and_tickets_fire_once_through_failovers() {
     for seed in seeds([61, 62, 63]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(3_000, 0), kill(5_000, 1), kill(7_000, 2), kill(9_000, 0), kill(20_000, 1)];
@@ -105,7 +105,7 @@ fn ticks_and_tickets_end_once_while_owners_die() {
 }
 
 #[test]
-fn ticks_and_tickets_end_once_under_random_faults() {
+fn ticks_and_tickets_fire_once_under_random_faults() {
     for seed in seeds([1300, 1301, 1302, 1303, 1304, 1305]) {
         conduct(random(seed), client);
     }

@@ -4,10 +4,10 @@ use weft_sim::plan::{Fault, Plan};
 
 use crate::scenarios::{ms, noted, plan, sound};
 
-/// Three nodes are upgraded in turn. The cluster stays at the lower level until all are and an operator says so; after that the
-/// older version is refused, and the newer one finds everything as it was.
+/// A rolling upgrade of three nodes. The cluster stays at the lower feature level until all are upgraded and an
+/// operator finalizes. After that the older version cannot start, and the newer one finds its data intact.
 #[test]
-fn an_upgrade_is_ended_when_all_nodes_know_the_level_and_not_taken_back() {
+fn finalizing_requires_all_nodes_upgraded_and_is_irreversible() {
     let version = |at, node, feature_level| (ms(at), Fault::Version { node, feature_level });
     let faults = vec![
         (ms(1_000), Fault::Drain { node: 2 }),
@@ -20,13 +20,13 @@ fn an_upgrade_is_ended_when_all_nodes_know_the_level_and_not_taken_back() {
         version(17_000, 0, 2),
     ];
     let verdict = sound(Plan { feature_level: 1, producers: 1, ..plan(121, ms(20_000), faults) });
-    let when = |text: &str| noted(&verdict, text).unwrap_or_else(|| panic!("never noted: {text}"));
+    let when = |text: &str| noted(&verdict, text).unwrap_or_else(|| panic!("never recorded: {text}"));
     let early = when("not finalized: ");
-    assert!(early > ms(8_000) && noted(&verdict, "runs version").is_some(), "it says which node is older");
+    assert!(early > ms(8_000) && noted(&verdict, "runs version").is_some(), "the error names the older node");
     let done = when("the cluster runs at feature level 2");
     assert!(done > early);
-    // What needs the level is refused before, and done after.
-    assert!(when("n3 holds nothing any more") > done);
+    // The drain needs the new level, so it is rejected before finalizing and completes afterwards.
+    assert!(when("n3 is drained") > done);
     let refused =
         when("n1 ended: the cluster runs at feature level 2, but this version of weft supports levels up to 1");
     assert!(refused > done);

@@ -1,4 +1,5 @@
-//! A file is uploaded while its nodes die, one after another: the client goes on at the next one, and what is read back is what was sent.
+//! Resumable uploads while nodes crash in turn. The client resumes on the next node, and the downloaded file equals the
+//! uploaded one.
 
 use std::net::SocketAddr;
 
@@ -15,17 +16,17 @@ use super::scenarios::{conduct, ms, plan, seeds};
 
 const TOPIC: &str = "files";
 const FILE_BYTES: usize = 6_000_000;
-/// What one request brings at most, and what it sends at once.
+/// The maximum body of one request, and the size of each write.
 const PIECE_BYTES: usize = 2_000_000;
 const PART_BYTES: usize = 100_000;
 
-/// The answer of one node, on a connection of its own. The body goes out slowly, so that nodes die on the way.
-async fn ask(server: &str, request: Builder, path: &str, body: &[u8]) -> anyhow::Result<(Parts, Vec<u8>)> {
+/// Sends a request to one node on a new connection. The body is sent slowly, so that crashes interrupt it.
+async fn ask/*=>send_slowly*/(server: &str, request: Builder, path: &str, body: &[u8]) -> anyhow::Result<(Parts, Vec<u8>)> {
     let address: SocketAddr = server.parse()?;
     let stream = timeout(ms(1_000), TcpStream::connect(address)).await??;
     let (sender, connection) = h2::client::handshake(stream).await?;
     tokio::spawn(async move {
-        // Its answers say that it has ended.
+        // Connection errors surface in the response.
         let _ = connection.await;
     });
     let request = request.uri(format!("http://{server}{path}")).body(())?;
@@ -49,8 +50,8 @@ fn text(headers: &HeaderMap, name: &str) -> anyhow::Result<String> {
     Ok(headers.get(name).with_context(|| format!("no {name}"))?.to_str()?.to_owned())
 }
 
-/// Sends what the node does not have yet. True when it has all.
-async fn go_on(server: &str, upload: &str, file: &[u8]) -> anyhow::Result<bool> {
+/// Sends the next piece from the offset that the node reports. Returns true if the upload was already complete.
+async fn go_on/*=>resume_upload*/(server: &str, upload: &str, file: &[u8]) -> anyhow::Result<bool> {
     let (head, _) = ask(server, Request::builder().method(Method::HEAD), upload, &[]).await?;
     let offset: usize = text(&head.headers, "upload-offset")?.parse()?;
     if text(&head.headers, "upload-complete")? == "?1" {
@@ -63,7 +64,8 @@ async fn go_on(server: &str, upload: &str, file: &[u8]) -> anyhow::Result<bool> 
     Ok(false)
 }
 
-/// A file, and an upload of it that has just begun, at the node that dies first: the nodes from that one on, and where it is.
+/// Creates an upload at the node that is killed first. Returns the file, the servers starting with that node, and the
+/// upload's path.
 async fn begin(shared: &Shared) -> anyhow::Result<(Vec<u8>, Vec<String>, String)> {
     let client = shared.connect_surely(0).await;
     while client.topics().create_with(TOPIC, 1, 0, ms(60_000)).await.is_err()
@@ -72,7 +74,7 @@ async fn begin(shared: &Shared) -> anyhow::Result<(Vec<u8>, Vec<String>, String)
         sleep(ms(100)).await;
     }
     let file: Vec<u8> = (0..FILE_BYTES as u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as u8).collect();
-    // It begins at the node that dies first.
+    // Start at the node that is killed first.
     let mut servers = shared.servers.clone();
     servers.rotate_left(1);
     let begin = Request::builder().method(Method::POST).header("upload-length", FILE_BYTES);
@@ -95,26 +97,27 @@ async fn client(shared: Shared) -> turmoil::Result {
             }
         }
     }
-    assert!(failures > 0, "its node died on the way");
+    assert!(failures > 0, "a crash interrupted the upload");
     comes_back(&servers, &upload, &file).await;
     Ok(())
 }
 
-/// Reads the file from whatever node has it.
-async fn comes_back(servers: &[String], upload: &str, file: &[u8]) {
+/// Downloads the file from any node that serves it, and compares it.
+async fn comes_back/*=>assert_downloads*/(servers: &[String], upload: &str, file: &[u8]) {
     let path = upload.replace("uploads", "files");
     for server in servers.iter().cycle() {
         if let Ok((head, read)) = ask(server, Request::builder(), &path, &[]).await
             && head.status == 200
         {
-            assert!(read == file, "{} bytes came back, and others than were sent", read.len());
+            assert!(read == file, "the {} downloaded bytes differ from the upload", read.len());
             return;
         }
         sleep(ms(100)).await;
     }
 }
 
-/// Goes on until the file is there. When it is interrupted it leaves whoever did so the time for a piece.
+/// Resumes until the upload is complete. After an interruption, it waits long enough for another client to send a
+/// piece.
 async fn finish(mut servers: Vec<String>, upload: String, file: Vec<u8>) {
     loop {
         match go_on(&servers[0], &upload, &file).await {
@@ -134,7 +137,7 @@ async fn two_clients(shared: Shared) -> turmoil::Result {
     let first = tokio::spawn(finish(servers.clone(), upload.clone(), file.clone()));
     let mut taken_over = 0;
     for _ in 0..4 {
-        // In the middle of a piece that the first one sends, through another node.
+        // Interrupt a piece of the first client, through another node.
         sleep(ms(1_500)).await;
         servers.rotate_left(1);
         taken_over += u32::from(go_on(&servers[0], &upload, &file).await.is_ok() && !first.is_finished());
@@ -145,15 +148,16 @@ async fn two_clients(shared: Shared) -> turmoil::Result {
     Ok(())
 }
 
-/// Uploads all of it while n3 is away, and reads it back once n3 is needed for a majority.
-async fn needs_the_one_that_was_away(shared: Shared) -> turmoil::Result {
+/// Uploads the file while n3 is down, and downloads it once n3 is needed for a majority.
+async fn needs_the_one_that_was_away/*=>download_with_lagging_replica*/(shared: Shared) -> turmoil::Result {
     let (file, servers, upload) = begin(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     tokio::join!(finish(servers.clone(), upload.clone(), file.clone()), sleep(ms(17_000)));
     Ok(timeout(ms(40_000), comes_back(&servers, &upload, &file)).await?)
 }
 
-/// On these links an append of some megabytes takes longer than a heartbeat may. Sent again for that, each would wait behind the one before.
+/// On these links an append of several megabytes takes longer than the heartbeat timeout. If that caused a resend, each
+/// copy would queue behind the previous one.
 #[test]
 fn a_replica_catches_up_over_a_link_on_which_an_append_takes_seconds() {
     for seed in seeds([175, 176]) {
@@ -166,7 +170,7 @@ fn a_replica_catches_up_over_a_link_on_which_an_append_takes_seconds() {
 }
 
 #[test]
-fn an_upload_goes_on_through_the_death_of_each_node() {
+fn upload_resumes_after_each_node_crashes() {
     for seed in seeds([172, 171]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_000, 1), kill(4_000, 2), kill(7_000, 0)];
@@ -174,7 +178,7 @@ fn an_upload_goes_on_through_the_death_of_each_node() {
     }
 }
 
-/// None of what the first sends behind the place where the second takes over is in the file, nor is any of it there twice.
+/// Bytes that the first client sends beyond the takeover offset are discarded, and nothing is stored twice.
 #[test]
 fn an_upload_is_taken_over_by_another_client_while_nodes_die() {
     for seed in seeds([173, 174]) {

@@ -1,4 +1,4 @@
-//! Voters, of the registry and of shards, follow the nodes, also while these come and go.
+//! The voters of the registry and of shards follow the membership as nodes join and fail.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use weft_sim::plan::{Fault, Plan};
 
 use crate::scenarios::{longest_gap, ms, noted, plan, seeds, sound};
 
-/// Three nodes become five; then two of the first three are away for a while, and another is killed after them.
+/// Three nodes grow to five. Then two of the original nodes are down for a while, and later the third is killed.
 #[test]
-fn a_cluster_that_has_grown_loses_two_founders_and_goes_on() {
+fn grown_cluster_survives_loss_of_two_bootstrap_nodes() {
     for seed in seeds([81, 82]) {
         let faults = vec![
             (ms(1_000), Fault::Join { node: 3 }),
@@ -22,10 +22,10 @@ fn a_cluster_that_has_grown_loses_two_founders_and_goes_on() {
     }
 }
 
-/// Each node that joins has the shards planned anew, while the moves of the last plan are under way. From two copies on all of
-/// them count.
+/// Each join replans the shards while the previous plan's moves are in progress. With only two replicas, both are
+/// needed for a majority.
 #[test]
-fn nodes_that_join_within_moments_cost_no_shard_its_majority() {
+fn near_simultaneous_joins_keep_every_shards_majority() {
     for (seed, late, apart) in seeds([(83, 3, 150), (84, 3, 20), (85, 3, 0)]) {
         let joins = (0..late as u64).map(|number| {
             let node = 5 - late + number as usize;
@@ -35,10 +35,10 @@ fn nodes_that_join_within_moments_cost_no_shard_its_majority() {
     }
 }
 
-/// Three of four nodes vote. One of them stays away for longer than it is waited for, and another then dies: with the fourth in
-/// the first one's place a majority is left.
+/// Three of four nodes vote. One stays down for longer than `forget_after`, and then another is killed. A majority
+/// remains because the fourth node has replaced the first.
 #[test]
-fn a_voter_that_is_away_for_too_long_is_replaced() {
+fn voter_that_is_down_for_too_long_is_replaced() {
     for seed in seeds([86, 87]) {
         let faults = vec![
             (ms(2_000), Fault::Kill { node: 0, away: ms(33_000) }),
@@ -48,19 +48,19 @@ fn a_voter_that_is_away_for_too_long_is_replaced() {
         let verdict = sound(forgets);
         let second = noted(&verdict, "Kill { node: 1").expect("the second dies");
         let back = noted(&verdict, "n2 starts").expect("it comes back");
-        // A refusal is decided by a committed command, too.
+        // A rejection also requires a committed command.
         let decided = verdict.history.iter().filter(|entry| {
             let at = Duration::from_micros(entry.at_us);
             let answered = matches!(entry.what, What::RegistryOk { .. } | What::RegistryRefused { .. });
             answered && at > second + ms(3_000) && at < back
         });
-        assert!(decided.count() > 3, "seed {seed}: the registry goes on while two of its first three voters are away");
+        assert!(decided.count() > 3, "seed {seed}: the registry commits while two of its first three voters are down");
     }
 }
 
-/// n3 comes back under a new id, and its new replicas are filled. A leader of some shards is cut off in the moment before it makes them
-/// voters, so that it alone has that entry, and all lose power. Only it can win: the other founder lacks the entry, and the new
-/// replica does not know that it votes.
+/// n3 rejoins under a new ID, and its replicas are rebuilt. A shard leader is partitioned just before it promotes them
+/// to voters, so only it has that entry. Then all nodes lose power. Only that leader can win: the other bootstrap node
+/// lacks the entry, and the new replica does not know that it is a voter.
 #[test]
 fn a_leader_that_alone_knows_of_new_voters_is_elected_again() {
     for (seed, leader, cut) in seeds([(88, 0, 3_400), (88, 1, 3_350), (88, 1, 3_450)]) {
@@ -72,6 +72,6 @@ fn a_leader_that_alone_knows_of_new_voters_is_elected_again() {
         ];
         let verdict = sound(Plan { producers: 1, ..plan(seed, ms(cut + 6_000), faults) });
         let gap = longest_gap(&verdict, noted(&verdict, "PowerLoss").expect("all lose power"));
-        assert!(gap < ms(4_000), "n{} cut off at {cut} ms: nobody waits for Raft's own timeout: {gap:?}", leader + 1);
+        assert!(gap < ms(4_000), "n{} cut off at {cut} ms: the election must not wait for Raft's own timeout: {gap:?}", leader + 1);
     }
 }

@@ -1,5 +1,5 @@
-//! Publishers that wait for the group, and one that repeats itself, while owners die; and events that a group does not
-//! simply ack, under random faults.
+//! `HANDLED` publishes and deduplicated resends during failovers; and filtered, delayed, expiring and failing events
+//! under random faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,42 +9,43 @@ use weft_sim::workload::picky::Kind;
 
 use super::scenarios::{ms, plan, random, seeds, sound};
 
-/// What is told agrees with what consumers did, and no id is stored twice: the promises say so. Here is that it happens.
+/// The checkers verify that reported outcomes match the consumers' actions and that no ID is stored twice. This test
+/// ensures that those cases occur.
 #[test]
-fn outcomes_are_told_and_repeated_events_stored_once_while_owners_die() {
+fn reports_handled_outcomes_and_deduplicates_through_failovers() {
     let group = Habits { parks_per_mille: 100, ..Habits::default() };
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     for seed in seeds([131, 132]) {
         let faults = vec![kill(1_500, 0), kill(3_000, 1), kill(4_500, 2), kill(6_000, 0), kill(7_500, 1)];
         let verdict = sound(Plan { group, work: true, producers: 0, ..plan(seed, ms(12_000), faults) });
-        let told = verdict.history.iter().filter_map(|entry| match entry.what {
+        let outcomes = verdict.history.iter().filter_map(|entry| match entry.what {
             What::Handled { parked, .. } => Some(parked),
             _ => None,
         });
-        let told: Vec<bool> = told.collect();
-        let parked = told.iter().filter(|parked| **parked).count();
+        let outcomes: Vec<bool> = outcomes.collect();
+        let parked = outcomes.iter().filter(|parked| **parked).count();
         let sent = verdict
             .history
             .iter()
             .filter(|entry| entry.who.starts_with("waiting") && matches!(entry.what, What::PublishOk { .. }));
-        assert!(parked > 3 && told.len() - parked > 50, "{seed}: {parked} of {} were parked", told.len());
-        assert_eq!(told.len(), sent.count(), "{seed}: each was waited for to the end");
-        let mut places: BTreeMap<u64, BTreeSet<(u32, u64)>> = BTreeMap::new();
+        assert!(parked > 3 && outcomes.len() - parked > 50, "{seed}: {parked} of {} were parked", outcomes.len());
+        assert_eq!(outcomes.len(), sent.count(), "{seed}: every publish got the group's result");
+        let mut positions: BTreeMap<u64, BTreeSet<(u32, u64)>> = BTreeMap::new();
         let mut repeated = 0;
         for entry in verdict.history.iter().filter(|entry| entry.who == "repeating") {
             if let What::PublishOk { id, partition, offset, duplicate, .. } = entry.what {
-                places.entry(id).or_default().insert((partition, offset));
+                positions.entry(id).or_default().insert((partition, offset));
                 repeated += usize::from(duplicate);
             }
         }
-        assert!(repeated > 10 && places.values().all(|places| places.len() == 1), "{seed}: {repeated} {places:?}");
+        assert!(repeated > 10 && positions.values().all(|positions| positions.len() == 1), "{seed}: {repeated} {positions:?}");
     }
 }
 
-/// All promises are checked. P4 lets the group spare consumers some events; here is that it spares them the right ones.
+/// P4 allows some events to reach no consumer. This test checks that they are the right ones.
 #[test]
 fn events_are_filtered_delayed_expired_and_parked_under_random_faults() {
-    // An event that a consumer leaves unanswered could expire, or be parked, without anybody's knowing.
+    // An event that a consumer does not settle could expire or be dead-lettered without a trace in the history.
     let group = Habits { leaves_per_mille: 0, forgets_per_mille: 0, nacks_per_mille: 0, ..Habits::default() };
     for seed in seeds([1340, 1341, 1342, 1343, 1344, 1345, 1346, 1347]) {
         let verdict = sound(Plan { group, picky: true, producers: 0, ..random(seed) });
@@ -72,6 +73,6 @@ fn events_are_filtered_delayed_expired_and_parked_under_random_faults() {
         let unseen = perishable.iter().filter(|id| !delivered.contains(id) && !parked.contains(id)).count();
         assert!(unseen > 0 && (unseen..=perishable.len()).contains(&expired), "{seed}: {unseen}, {expired} expired");
         assert!(!fired.is_empty(), "{seed}: some were delayed");
-        assert!(fired.iter().all(|(id, place)| stored.get(id) == Some(place)), "{seed}: tickets say where events are");
+        assert!(fired.iter().all(|(id, place)| stored.get(id) == Some(place)), "{seed}: tickets report their events' offsets");
     }
 }

@@ -11,7 +11,7 @@ use crate::scenarios::ms;
 pub(super) const GROUP: &str = "workers";
 /// The type of the events that pass the group's filter.
 pub(super) const WANTED: &str = "wanted";
-/// The topics' `event_bytes_max`: small, so that events at the limit are cheap, with room for the largest headers.
+/// The topics' `event_bytes_max`: small, so that events at the limit are cheap, but enough for the largest headers.
 pub(super) const EVENT_BYTES_MAX: usize = 20 << 10;
 
 /// Where a group's dead letters go.

@@ -106,7 +106,7 @@ fn log_filter() -> String {
     std::env::var("RUST_LOG").unwrap_or_else(|_| "off".into())
 }
 
-async fn conduct(
+async fn conduct/*=>run_clients*/(
     workload: Rc<KafkaWorkload>,
     membership: Membership,
     steps: Vec<Step>,

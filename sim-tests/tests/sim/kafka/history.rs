@@ -1,4 +1,4 @@
-//! The record of what Kafka clients requested and received, which the checks read.
+//! The record of Kafka clients' requests and responses, which the checks read.
 
 use std::time::Duration;
 

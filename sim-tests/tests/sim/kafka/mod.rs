@@ -70,7 +70,7 @@ fn draining_the_coordinator_forces_no_rebalance() {
     for seed in seeds([3531, 3532, 3533, 3534]) {
         let steps = vec![Step(COORDINATOR, |node| Fault::Drain { node }, ms(12_000))];
         let notes = run(Plan { nodes: 4, ..Plan::calm(seed) }, Membership::Stable, steps);
-        assert_eq!(count(&notes, "holds nothing any more"), 1, "{notes:#?}");
+        assert_eq!(count(&notes, "is drained"), 1, "{notes:#?}");
     }
 }
 
