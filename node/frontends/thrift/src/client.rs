@@ -10,26 +10,26 @@ use weft_mesh::{BodyPart, BodySink, BodySource, CallClient, CallError, ThriftAns
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode};
 
-/// Bytes that are read of what comes behind a call, while it is open.
+/// The maximum number of bytes to read ahead while a call is in flight. Reading detects a disconnect.
 pub(super) const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The client of a call.
-pub(super) struct Waiting<'a> {
-    /// Its connection, if it waits for an answer: a oneway call goes on when its client has gone.
+/// Collects a call's response, and detects if the client disconnects.
+pub(super) struct Waiting/*=>ResponseCollector*/<'a> {
+    /// The client's connection. `None` for a oneway call, which continues even if the client disconnects.
     io: Option<&'a mut Box<dyn Io>>,
-    /// What follows the call.
+    /// The connection's read buffer, which receives pipelined data.
     buffer: &'a mut BytesMut,
-    /// What the connection holds, and the call with it.
+    /// The connection's memory reservation, which grows with the response.
     grant: &'a mut MemoryGrant,
-    answer: Option<ThriftAnswer>,
+    answer/*=>head*/: Option<ThriftAnswer>,
     result: Vec<u8>,
     bytes_max: usize,
-    /// Why its answer is not taken.
-    refusal: Option<Error>,
+    /// The error to report if the response was rejected for exceeding a limit.
+    refusal/*=>limit_error*/: Option<Error>,
 }
 
 impl<'a> Waiting<'a> {
-    /// `io`: its connection, if it waits for an answer of at most `bytes_max`.
+    /// Creates a collector for a response of at most `bytes_max` bytes. `io` is `None` for a oneway call.
     pub(super) fn new(
         io: Option<&'a mut Box<dyn Io>>,
         buffer: &'a mut BytesMut,
@@ -39,16 +39,16 @@ impl<'a> Waiting<'a> {
         Waiting { io, buffer, grant, answer: None, result: Vec::new(), bytes_max, refusal: None }
     }
 
-    /// The answer, once the call has ended so.
-    pub(super) fn end(self, ended: Result<(), CallError>) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
-        match (ended, self.refusal) {
-            (Err(_), Some(refusal)) => Err(refusal.into()),
+    /// Returns the collected response or the error, given the call's `outcome`.
+    pub(super) fn end/*=>finish*/(self, outcome: Result<(), CallError>) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
+        match (outcome, self.refusal) {
+            (Err(_), Some(error)) => Err(error.into()),
             (Err(failure), None) => Err(failure),
-            (Ok(()), _) => Ok((self.answer.expect("an answer begins with its head"), self.result)),
+            (Ok(()), _) => Ok((self.answer.expect("a successful call has a response head"), self.result)),
         }
     }
 
-    fn refuse(&mut self, limit: &str, max: u64, why: &str) -> CallError {
+    fn refuse/*=>reject_response*/(&mut self, limit: &str, max: u64, why: &str) -> CallError {
         let message = format!("the call has run, but {why}: {limit} is {max}");
         self.refusal = Some(over(ErrorCode::OutcomeUnknown, limit, max, message));
         CallError::Gone
@@ -85,13 +85,13 @@ impl BodySink<ThriftPool> for Waiting<'_> {
 
 impl CallClient<ThriftPool> for Waiting<'_> {
     async fn head(&mut self, head: ThriftAnswer, _end: bool) -> Result<(), CallError> {
-        // A call that is made again has had a part of another answer.
+        // Discard any partial response of an earlier attempt.
         self.result.clear();
         self.answer = Some(head);
         Ok(())
     }
 
-    /// Nothing has gone out until all of it is here.
+    /// Always false: nothing is sent to the client until the response is complete, so a retry remains possible.
     fn is_answered(&self) -> bool {
         false
     }

@@ -28,30 +28,30 @@ use super::errors;
 use super::metrics::Ending;
 use super::route::RoutedCall;
 
-/// What a connection costs beside its messages: its task, and what is read behind a call.
+/// A connection's fixed memory cost: its task and its read-ahead buffer.
 const CONNECTION_BYTES: u64 = (16 << 10) + AHEAD_BYTES_MAX as u64;
-/// Room that is made for each read.
+/// The buffer capacity to reserve before each read.
 const READ_BYTES: usize = 8 << 10;
 
-/// Serves a connection until either side ends it.
+/// Serves a connection until either side closes it.
 pub(super) async fn serve(
     frontend: &Arc<Inner>,
     connection: Connection,
-    place: &ConnectionPermit,
+    permit: &ConnectionPermit,
     service: &str,
     stop: CancellationToken,
 ) {
     let Connection { mut io, remote } = connection;
     let mut fault = None;
-    let ended = match frontend.budget.take(CONNECTION_BYTES) {
+    let outcome = match frontend.budget.take(CONNECTION_BYTES) {
         Some(grant) => {
             let buffer = BytesMut::new();
             let is_encrypted = false;
             let certified = None;
             let own = None;
-            let leaving = stop.clone();
+            let shutdown = stop.clone();
             let connected = frontend.access.connected();
-            let mut served = Served {
+            let mut state = Served {
                 frontend,
                 io,
                 is_encrypted,
@@ -63,100 +63,102 @@ pub(super) async fn serve(
                 buffer,
                 grant,
                 own,
-                stop: leaving,
+                stop: shutdown,
                 fault: None,
             };
-            let ended = served.run(place, &stop).await;
-            (io, fault) = (served.io, served.fault);
-            ended
+            let outcome = state.run(permit, &stop).await;
+            (io, fault) = (state.io, state.fault);
+            outcome
         }
         None => Err(Ending::Memory),
     };
-    if let Err(why) = ended {
-        frontend.metrics.ended(why);
-        let reason = fault.as_deref().unwrap_or(why.reason());
+    if let Err(close_reason) = outcome {
+        frontend.metrics.ended(close_reason);
+        let reason = fault.as_deref().unwrap_or(close_reason.reason());
         tracing::info!(%remote, service, reason, "closing a Thrift client's connection");
-        if why == Ending::Handshake {
-            // Others wait for its place, and it has been told nothing that it must read.
+        if close_reason == Ending::Handshake {
+            // Free the connection slot at once. No response was sent, so there is nothing for the client to read.
             return;
         }
     }
-    // The last answer is on its way.
+    // Close gracefully, so that the client can still read the last response.
     hang_up(&mut io).await;
 }
 
-/// A connection that is served.
-pub(super) struct Served<'a> {
+/// The state of one client connection.
+pub(super) struct Served/*=>ThriftConnection*/<'a> {
     pub(super) frontend: &'a Inner,
     pub(super) io: Box<dyn Io>,
-    /// It speaks TLS.
+    /// Whether the TLS handshake has completed.
     is_encrypted: bool,
-    /// The name in the certificate that its client has shown.
+    /// The name in the client's certificate, if it presented one.
     certified: Option<Arc<str>>,
     pub(super) remote: SocketAddr,
     connected: connections::Connection,
     /// Identifies the connection to home nodes. Assigned with its first call.
     id: Option<u64>,
-    /// That of calls that name none.
+    /// The port's default service, for calls that do not name one.
     pub(super) service: &'a str,
-    /// What has come and is no whole message.
+    /// Received bytes that have not yet been parsed as a message.
     pub(super) buffer: BytesMut,
-    /// What it holds.
+    /// The connection's memory reservation.
     pub(super) grant: MemoryGrant,
-    /// What its client has begun with Weft's own API.
-    pub(super) own: Option<api::Client>,
-    /// The node leaves.
+    /// The session with Weft's own API, once the client has called it.
+    pub(super) own/*=>api_session*/: Option<api::Client>,
+    /// Cancelled when the node shuts down.
     pub(super) stop: CancellationToken,
-    /// What its client has done that ends it, for the log.
+    /// The client's error that closes the connection, for the log.
     pub(super) fault: Option<String>,
 }
 
-/// What becomes of a connection.
+/// The next step of a connection's loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Then {
+pub(super) enum Then/*=>NextStep*/ {
     /// Read the next message.
-    GoOn,
+    GoOn/*=>Continue*/,
     /// Close the connection gracefully.
-    End,
+    End/*=>Close*/,
 }
 
 impl Served<'_> {
-    async fn run(&mut self, place: &ConnectionPermit, stop: &CancellationToken) -> Result<(), Ending> {
-        let Some(transport) = self.detect(place, stop).await? else { return Ok(()) };
+    async fn run(&mut self, permit: &ConnectionPermit, stop: &CancellationToken) -> Result<(), Ending> {
+        let Some(transport) = self.detect(permit, stop).await? else { return Ok(()) };
         let mut messages = Messages::new(transport, self.frontend.limits());
         loop {
-            let then = match messages.next(&mut self.buffer) {
+            let step = match messages.next(&mut self.buffer) {
                 Ok(message) => self.serve(message, transport).await?,
                 Err(wire::Error::Incomplete) if messages.take_expects_continue() => {
                     self.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
                     Then::GoOn
                 }
-                // A call that has begun to come is still served.
+                // During shutdown, a partly received call is still served.
                 Err(wire::Error::Incomplete) if stop.is_cancelled() && self.buffer.is_empty() => Then::End,
                 Err(wire::Error::Incomplete) => self.read(stop).await?,
                 Err(reason) => errors::answer(self, transport, reason).await?,
             };
-            if then == Then::End {
+            if step == Then::End {
                 return Ok(());
             }
         }
     }
 
-    /// What the client speaks; `None` if it says nothing.
+    /// Detects the client's transport, after the TLS handshake if there is one. Returns `None` if the connection closes
+    /// first.
     async fn detect(
         &mut self,
-        place: &ConnectionPermit,
+        permit: &ConnectionPermit,
         stop: &CancellationToken,
     ) -> Result<Option<Transport>, Ending> {
         let opening = if self.wants_tls() {
-            let shaken = place.handshake(self.frontend.config.handshake_timeout, self.open(stop)).await;
-            shaken.unwrap_or(Err(Ending::Handshake))?
+            let handshake = permit.handshake(self.frontend.config.handshake_timeout, self.open(stop)).await;
+            handshake.unwrap_or(Err(Ending::Handshake))?
         } else {
-            // Clients open connections ahead, and say nothing on them until there is a call.
-            place.settle();
+            // Clients open connections in advance and stay silent until their first call, so no handshake timeout
+            // applies.
+            permit.settle();
             self.open(stop).await?
         };
-        // Within TLS it begins anew.
+        // After a TLS handshake, detect again on the decrypted bytes.
         let opening = if opening == Some(Opening::Tls) { self.open(stop).await? } else { opening };
         match opening {
             Some(Opening::Thrift(transport)) => Ok(Some(transport)),
@@ -165,8 +167,9 @@ impl Served<'_> {
         }
     }
 
-    /// What the client begins with, and its TLS handshake if it is that; `None` if it says nothing.
-    async fn open(&mut self, stop: &CancellationToken) -> Result<Option<Opening>, Ending> {
+    /// Reads until the first bytes identify the protocol, and completes the handshake if it is TLS. Returns `None` if
+    /// the connection closes first.
+    async fn open/*=>read_opening*/(&mut self, stop: &CancellationToken) -> Result<Option<Opening>, Ending> {
         loop {
             match wire::detect(&self.buffer) {
                 Ok(Opening::Tls) => return self.encrypt().await.map(|()| Some(Opening::Tls)),
@@ -184,7 +187,7 @@ impl Served<'_> {
         }
     }
 
-    /// Makes the handshake that the client has begun; what it says next is within TLS.
+    /// Completes the TLS handshake that the client has started, and switches the connection to the encrypted stream.
     async fn encrypt(&mut self) -> Result<(), Ending> {
         let frontend = self.frontend;
         let tls = frontend.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(Ending::Tls)?;
@@ -202,48 +205,49 @@ impl Served<'_> {
         }
     }
 
-    /// It is to begin with TLS, and has not.
-    fn wants_tls(&self) -> bool {
+    /// Whether the port requires TLS and the connection is not encrypted.
+    fn wants_tls/*=>lacks_required_tls*/(&self) -> bool {
         !self.is_encrypted && self.frontend.tls.as_ref().is_some_and(|tls| !tls.takes_plain())
     }
 
-    /// What it takes between two calls.
+    /// Returns the connection's memory use between calls.
     fn bytes(&self) -> u64 {
         let waiting = self.buffer.len() + self.own.as_ref().map_or(0, api::Client::bytes);
         CONNECTION_BYTES + waiting as u64
     }
 
-    /// Why no call is taken on this connection.
-    fn refusal(&self) -> Option<Error> {
+    /// Returns the error for calls on a connection that lacks the required TLS.
+    fn refusal/*=>tls_error*/(&self) -> Option<Error> {
         let message = "this port requires TLS (thrift.tls)";
         self.wants_tls().then(|| error(ErrorCode::FailedPrecondition, message))
     }
 
-    /// Reads more. The end: the client has ended the connection, or the node stops and no message has begun.
+    /// Reads more bytes into the buffer. Returns `Close` if the client has disconnected, or if the node is shutting
+    /// down and no message is partly received.
     pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<Then, Ending> {
         if !self.grant.resize(self.bytes()) {
             return Err(Ending::Memory);
         }
         let config = &self.frontend.config;
         let begun = !self.buffer.is_empty();
-        let (within, late) =
+        let (limit, reason) =
             if begun { (config.read_timeout, Ending::Slow) } else { (config.idle_timeout, Ending::Idle) };
         self.buffer.reserve(READ_BYTES);
         let read = tokio::select! {
             biased;
-            read = timeout(within, self.io.read_buf(&mut self.buffer)) => read,
+            read = timeout(limit, self.io.read_buf(&mut self.buffer)) => read,
             () = stop.cancelled(), if !begun => return Ok(Then::End),
             never = tend(&mut self.own) => match never {},
         };
         match read {
             Ok(Ok(bytes)) if bytes > 0 => Ok(Then::GoOn),
             Ok(_) => Ok(Then::End),
-            Err(_) => Err(late),
+            Err(_) => Err(reason),
         }
     }
 
-    /// Makes the call that a message asks for, and answers it.
-    async fn serve(&mut self, message: Message, transport: Transport) -> Result<Then, Ending> {
+    /// Serves one message and sends its response.
+    async fn serve/*=>handle*/(&mut self, message: Message, transport: Transport) -> Result<Then, Ending> {
         let Message { payload, envelope } = message;
         let (mut head, arguments) = match Head::split(&payload) {
             Ok(split) => split,
@@ -253,33 +257,33 @@ impl Served<'_> {
         let frontend = self.frontend;
         frontend.metrics.called(head.protocol, transport);
         let _open = (frontend.open.subscribe(), GaugeGuard::new(&frontend.metrics.open));
-        let mut asked = match self.refusal() {
-            Some(refusal) => Err(refusal),
+        let mut routed = match self.refusal() {
+            Some(rejection) => Err(rejection),
             None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), frontend.config.call_timeout),
         };
-        if let Ok(asked) = &mut asked {
+        if let Ok(routed) = &mut routed {
             // Go clients send oneway calls with message type CALL.
-            if frontend.calls.is_oneway(asked.namespace(), asked.service(), asked.method()) {
-                asked.request.is_oneway = true;
+            if frontend.calls.is_oneway(routed.namespace(), routed.service(), routed.method()) {
+                routed.request.is_oneway = true;
                 head.kind = MessageType::Oneway;
             }
-            asked.request.client = self.client_info(&envelope);
+            routed.request.client = self.client_info(&envelope);
         }
-        if let Some(refresh) = asked.as_ref().ok().and_then(|asked| frontend.access.key_refresh(asked.token.as_deref()))
+        if let Some(refresh) = routed.as_ref().ok().and_then(|routed| frontend.access.key_refresh(routed.token.as_deref()))
         {
             refresh.await;
         }
-        let ended = match &asked {
-            Ok(asked) => match (self.caller(asked), frontend.api.as_ref().filter(|_| asked.is_own())) {
-                (Ok(caller), Some(api)) => self.own(api, caller, asked, &head, &arguments).await,
-                (Ok(caller), None) => self.call(caller, asked, arguments).await,
-                (Err(refusal), _) => Err(refusal.into()),
+        let outcome = match &routed {
+            Ok(routed) => match (self.caller(routed), frontend.api.as_ref().filter(|_| routed.is_own())) {
+                (Ok(caller), Some(api)) => self.own(api, caller, routed, &head, &arguments).await,
+                (Ok(caller), None) => self.call(caller, routed, arguments).await,
+                (Err(rejection), _) => Err(rejection.into()),
             },
-            Err(refusal) => Err(refusal.clone().into()),
+            Err(rejection) => Err(rejection.clone().into()),
         };
-        let service = asked.as_ref().map_or("", RoutedCall::service);
-        let (answer, result) = match ended {
-            Ok(answered) => answered,
+        let service = routed.as_ref().map_or("", RoutedCall::service);
+        let (answer, result) = match outcome {
+            Ok(response) => response,
             Err(CallError::Gone) => {
                 frontend.calls.metrics().cancelled.inc();
                 return Ok(Then::End);
@@ -303,62 +307,62 @@ impl Served<'_> {
         calls.accepts_client_info().then(|| ThriftClientInfo::new(id, transport))
     }
 
-    /// The hash of the argument that is the key of a call, where its service says one.
+    /// Returns the hash of the call's key argument, if its service is configured with one.
     fn key(&self, call: &CallSpec<'_>, protocol: Protocol, arguments: &Bytes) -> Option<u64> {
         let fields = self.frontend.calls.key_fields(call)?;
-        // Arguments that cannot be read are the instance's to refuse.
+        // Malformed arguments are left for the instance to reject.
         let key = wire::field(protocol, arguments, &fields, self.frontend.limits()).ok()??;
         Some(route::key_hash(&key))
     }
 
-    /// Who makes a call.
-    fn caller(&self, asked: &RoutedCall) -> Result<Caller, Error> {
+    /// Authenticates a call's caller.
+    fn caller(&self, routed: &RoutedCall) -> Result<Caller, Error> {
         let access = &self.frontend.access;
-        let caller = access.caller(asked.token.as_deref(), self.certified.as_ref(), self.remote)?;
-        if asked.is_own() {
+        let caller = access.caller(routed.token.as_deref(), self.certified.as_ref(), self.remote)?;
+        if routed.is_own() {
             access.check_known(&caller)?;
         }
-        Ok(Caller { via: self.connected.via(), trace: asked.trace(), ..caller })
+        Ok(Caller { via: self.connected.via(), trace: routed.trace(), ..caller })
     }
 
-    /// Brings a call to its service.
-    async fn call(
+    /// Proxies a call to a user's service.
+    async fn call/*=>proxy*/(
         &mut self,
         caller: Caller,
-        asked: &RoutedCall,
+        routed: &RoutedCall,
         arguments: Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
-        let mut call = asked.call(caller);
+        let mut call = routed.call(caller);
         if self.frontend.calls.is_limited_to_methods(&call)
-            && !wire::is_single_struct(asked.request.protocol, &arguments, self.frontend.limits())
+            && !wire::is_single_struct(routed.request.protocol, &arguments, self.frontend.limits())
         {
             let message = "the call's arguments are not exactly one struct: send one call per frame";
             return Err(error(ErrorCode::InvalidArgument, message).into());
         }
         let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
         let default = || self.frontend.calls.default_deadline(call.namespace, &target);
-        call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
-        call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));
+        call.deadline = routed.named_deadline().or_else(default).or(call.deadline);
+        call.key = call.key.or_else(|| self.key(&call, routed.request.protocol, &arguments));
         let io = (!call.once).then_some(&mut self.io);
         let bytes_max = self.frontend.limits().message_bytes_max;
         let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
-        let carried = self.frontend.calls.carry(&call, &asked.request, Arguments(Some(arguments)), &mut client);
+        let proxied = self.frontend.calls.carry(&call, &routed.request, Arguments(Some(arguments)), &mut client);
         let deadline = call.deadline.unwrap_or_else(Instant::now);
-        let carried = timeout_at(deadline, pin!(carried)).await.unwrap_or_else(|_| Err(CallError::late()));
-        client.end(carried).map_err(|mut failure| {
+        let proxied = timeout_at(deadline, pin!(proxied)).await.unwrap_or_else(|_| Err(CallError::late()));
+        client.end(proxied).map_err(|mut failure| {
             if let CallError::Failed(failed) = &mut failure
                 && failed.error.code() == ErrorCode::Deadline
                 && !failed.not_sent
                 && !call.once
             {
-                failed.error.message = format!("{}; {}", failed.error.message, asked.request.oneway_hint());
+                failed.error.message = format!("{}; {}", failed.error.message, routed.request.oneway_hint());
             }
             failure
         })
     }
 
-    /// Weft's own failure as an answer.
-    pub(super) fn failed(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
+    /// Logs and counts one of Weft's own errors, and encodes it as a Thrift exception.
+    pub(super) fn failed/*=>report_failure*/(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
         let frontend = self.frontend;
         frontend.calls.metrics().failed(failure.code());
         let remote = self.remote;
@@ -375,15 +379,15 @@ impl Served<'_> {
         (ThriftAnswer { kind: MessageType::Exception, info }, exception)
     }
 
-    /// Sends an answer as the client reads it.
-    pub(super) async fn answer(
+    /// Sends a response in the protocol and transport of the request.
+    pub(super) async fn answer/*=>respond*/(
         &mut self,
         head: &Head<'_>,
         envelope: Envelope,
         answer: ThriftAnswer,
         result: &[u8],
     ) -> Result<Then, Ending> {
-        // Of a multiplexed call, the answer has the bare method.
+        // The response to a multiplexed call names only the method, without the service prefix.
         let name = head.name.rsplit(':').next().unwrap_or_default();
         let mut payload = Vec::new();
         if head.kind != MessageType::Oneway {
@@ -391,22 +395,22 @@ impl Served<'_> {
         }
         let keep_alive = !matches!(&envelope, Envelope::Http(http) if !http.keep_alive);
         let envelope = envelope.into_response(answer.info);
-        // Over HTTP, a oneway call has an empty answer.
+        // Over HTTP, even a oneway call gets a response, with an empty body.
         if !payload.is_empty() || matches!(envelope, Envelope::Http(_)) {
             self.write(&envelope.wrap(payload)).await?;
         }
-        // What is left is less than before.
+        // Release the call's memory. Shrinking cannot fail.
         self.grant.resize(self.bytes());
         Ok(if keep_alive { Then::GoOn } else { Then::End })
     }
 
-    /// Sends bytes, as long as the client takes some now and then.
+    /// Writes `bytes`. Fails if the client reads nothing for `thrift.write_timeout`.
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Ending> {
         let within = self.frontend.config.write_timeout;
         while !bytes.is_empty() {
             match timeout(within, self.io.write(bytes)).await {
                 Ok(Ok(written)) if written > 0 => bytes = &bytes[written..],
-                // The client has gone: the next read says so.
+                // The client has disconnected, which the next read detects.
                 Ok(_) => return Ok(()),
                 Err(_) => return Err(Ending::Stalled),
             }
@@ -416,10 +420,10 @@ impl Served<'_> {
     }
 }
 
-/// Keeps up with what comes for a client of Weft's own API.
-async fn tend(own: &mut Option<api::Client>) -> Infallible {
-    match own {
-        Some(own) => own.tend().await,
+/// Drives the API session's consumers, if there is a session.
+async fn tend/*=>drive_session*/(session: &mut Option<api::Client>) -> Infallible {
+    match session {
+        Some(session) => session.tend().await,
         None => std::future::pending().await,
     }
 }

@@ -1,7 +1,19 @@
 //! The Thrift frontend: the listener, Weft's own Thrift API, and the proxy for users' Thrift services.
 //!
-//! [`ThriftListener`] detects each client's protocol and transport from its first bytes, and routes each message to a user's service
-//! or to Weft's own API. Thrift cannot match responses to concurrent requests, so a connection's calls run one at a time.
+//! [`ThriftListener`] accepts connections and runs one task for each on the client workers. That task:
+//!
+//! 1. Detects TLS and the client's transport from its first bytes, and reads one whole message at a time
+//!    (`connection`).
+//! 2. Determines the message's service, method and options (`route`), and authenticates its caller.
+//! 3. Passes the call to the mesh, or to [`ThriftApi`], which uses the same backends as the gRPC API.
+//! 4. Buffers the whole response, and writes it in the client's protocol and transport.
+//!
+//! Thrift cannot match responses to concurrent requests, so a connection's calls run one at a time, in order. A failed
+//! call becomes a Thrift exception and leaves the connection open. An invalid message closes the connection, unless the
+//! start of the next message is still known (`errors`).
+//!
+//! Connections, buffered messages and responses count against `thrift.memory_max`. Subscriptions belong to their
+//! connection, so events that it has not acked are redelivered when it closes.
 
 mod api;
 mod client;
@@ -37,11 +49,11 @@ pub struct ThriftListener {
     inner: Arc<Inner>,
 }
 
-struct Inner {
+struct Inner/*=>ListenerState*/ {
     /// This node's name, for exceptions.
     node: String,
     calls: CallProxy<ThriftPool>,
-    /// `None`: there are only users' services.
+    /// `None` if the listener serves only users' services.
     api: Option<ThriftApi>,
     access: Authenticator,
     config: ThriftConfig,
@@ -49,9 +61,9 @@ struct Inner {
     accept_metrics: AcceptMetrics,
     budget: MemoryBudget,
     tasks: Tasks,
-    /// `None`: the ports have none.
+    /// `None` if TLS is disabled.
     tls: Option<Arc<ServerTls>>,
-    /// Each call that is open holds a receiver.
+    /// Each call in flight holds a receiver, so that shutdown can count them and wait for them.
     open: watch::Sender<()>,
 }
 
@@ -103,11 +115,12 @@ impl ThriftListener {
         }
     }
 
-    /// Starts a task that reloads the ports' certificate.
-    pub fn watch_certificate(&self, look: Arc<Notify>) {
+    /// Starts a task that reloads the ports' certificate when its files change. Notifying `reload` triggers an
+    /// immediate check.
+    pub fn watch_certificate(&self, reload: Arc<Notify>) {
         if let Some(tls) = self.inner.tls.clone() {
             let metrics = self.inner.metrics.certificate.clone();
-            self.inner.tasks.spawn("thrift certificate", tls.watch(look, metrics));
+            self.inner.tasks.spawn("thrift certificate", tls.watch(reload, metrics));
         }
     }
 

@@ -8,9 +8,9 @@ use prometheus_client::registry::Registry;
 use weft_thrift_wire::{Protocol, Transport};
 use weft_tls::CertificateMetrics;
 
-/// Why a connection was ended by the node.
+/// The reason why the node closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Ending {
+pub(super) enum Ending/*=>CloseReason*/ {
     /// `thrift.idle_timeout`.
     Idle,
     /// `thrift.handshake_timeout` or `thrift.handshakes_max`.
@@ -21,14 +21,14 @@ pub(super) enum Ending {
     Stalled,
     /// `thrift.memory_max`.
     Memory,
-    /// A TLS handshake.
+    /// The TLS handshake failed or was unexpected.
     Tls,
     /// The client sent invalid Thrift.
     Protocol,
 }
 
 impl Ending {
-    /// For the log, where nothing more is known.
+    /// Returns the text to log if no more specific error is known.
     pub(super) fn reason(self) -> &'static str {
         match self {
             Ending::Idle => "it had no call for thrift.idle_timeout",
@@ -45,13 +45,13 @@ impl Ending {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended {
+struct Ended/*=>CloseLabels*/ {
     reason: Ending,
 }
 
-/// What a client speaks.
+/// The protocol and transport of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Spoken {
+struct Spoken/*=>CallLabels*/ {
     protocol: &'static str,
     transport: &'static str,
 }
@@ -61,13 +61,13 @@ struct Spoken {
 pub(super) struct Metrics {
     ended: Family<Ended, Counter>,
     calls: Family<Spoken, Counter>,
-    /// Calls that are open.
+    /// The number of calls in flight.
     pub(super) open: Gauge,
-    /// Oneway calls that failed: nobody else is told.
+    /// The number of failed oneway calls, which are not reported to the client.
     pub(super) oneway_failures: Counter,
-    /// Bytes taken from `thrift.memory_max`.
+    /// Bytes in use out of `thrift.memory_max`.
     pub(super) memory_bytes: Gauge,
-    /// Those of the ports' certificate.
+    /// The metrics of the ports' certificate.
     pub(super) certificate: CertificateMetrics,
 }
 
@@ -91,7 +91,7 @@ impl Metrics {
         self.calls.get_or_create(&Spoken { protocol: protocol.name(), transport }).inc();
     }
 
-    /// Makes them visible under `weft_thrift_*`.
+    /// Registers the metrics as `weft_thrift_*`.
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_thrift_ended",

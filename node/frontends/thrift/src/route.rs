@@ -24,42 +24,42 @@ const NAMESPACE: &str = "weft-namespace";
 const IDEMPOTENT: &str = "weft-idempotent";
 const CALLER: &str = "weft-caller";
 const HOPS: &str = "weft-hops";
-/// Calls with the same key go to the same instance, where the service is balanced so.
+/// The routing key. With keyed load balancing, calls with the same key go to the same instance.
 const KEY: &str = "weft-key";
-/// What is left of the client's deadline, in milliseconds.
+/// The time remaining until the client's deadline, in milliseconds.
 const TIMEOUT_MS: &str = "weft-timeout-ms";
-/// A THeader frame has room for 256 KiB of headers, including those that Weft adds. With more, its header length would wrap
+/// A THeader frame can hold 256 KiB of headers, including those that Weft adds. With more, its header length would wrap
 /// around, and the instance would read a header value as the call.
 const HEADERS_BYTES_MAX: usize = 252 << 10;
 /// The most bytes that THeader needs for the lengths of a header's name and value.
 const HEADER_LENGTHS_BYTES: usize = 6;
 
-/// A call as its client has made it.
+/// A call's destination and options.
 #[derive(Debug)]
 pub(super) struct RoutedCall {
-    /// With what begins the names of Thrift services.
+    /// The service's registered name, including the `thrift:` prefix.
     service: String,
     namespace: String,
     method: String,
     deadline: Instant,
-    /// Its client has named the deadline.
-    is_limited: bool,
+    /// Whether `deadline` comes from the client rather than from the listener's default.
+    is_limited/*=>has_client_deadline*/: bool,
     idempotent: bool,
-    /// The hash of its key, if it names one.
+    /// The hash of the `weft-key` header, if present.
     key: Option<u64>,
     hops: u32,
-    /// What its client calls itself.
+    /// The client's self-reported name.
     client: String,
-    /// Its caller's, which goes no further.
+    /// The caller's token, which is never forwarded.
     pub(super) token: Option<String>,
     pub(super) request: ThriftRequest,
 }
 
 impl RoutedCall {
-    /// Reads what a message asks for. `service`: that of the port, for calls that name none.
+    /// Parses a message's destination and options. `service` is the port's default service.
     ///
-    /// The service is, in this order: what is before the colon of a multiplexed call, THeader's `service`, the path of an
-    /// HTTP request, the port's.
+    /// The service is the first of: the prefix of a multiplexed call, the THeader header `service`, the path of an HTTP
+    /// request, the port's default, and Weft's own API.
     ///
     /// # Errors
     /// Fails if the message is not a call, or its headers are invalid or too large.
@@ -124,23 +124,23 @@ impl RoutedCall {
         })
     }
 
-    /// The trace that its client has named.
+    /// Returns the trace context from the call's headers.
     pub(super) fn trace(&self) -> Trace {
         let value = |name: &str| text(&self.request.info, name).unwrap_or_default();
         Trace::received(value(TRACEPARENT), value(TRACESTATE))
     }
 
-    /// Whether it is for Weft itself.
-    pub(super) fn is_own(&self) -> bool {
+    /// Whether the call is for Weft's own API.
+    pub(super) fn is_own/*=>is_builtin*/(&self) -> bool {
         self.service == THRIFT_OWN
     }
 
-    /// The deadline, if its client has named it.
-    pub(super) fn named_deadline(&self) -> Option<Instant> {
+    /// Returns the deadline, if the client set one.
+    pub(super) fn named_deadline/*=>client_deadline*/(&self) -> Option<Instant> {
         self.is_limited.then_some(self.deadline)
     }
 
-    /// As it is registered: with what begins the names of Thrift services.
+    /// Returns the service's registered name, including the `thrift:` prefix.
     pub(super) fn service(&self) -> &str {
         &self.service
     }
@@ -149,13 +149,13 @@ impl RoutedCall {
         &self.method
     }
 
-    /// Where names are looked up; empty: "default".
+    /// Returns the namespace in which names are resolved. Empty means `default`.
     pub(super) fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// The same for those who decide about calls.
-    pub(super) fn call(&self, caller: Caller) -> CallSpec<'_> {
+    /// Returns the protocol-independent description of the call for the mesh.
+    pub(super) fn call/*=>spec*/(&self, caller: Caller) -> CallSpec<'_> {
         CallSpec {
             caller,
             client: &self.client,
@@ -198,8 +198,8 @@ mod tests {
 
     fn read(name: &str, envelope: &Envelope, port: &str) -> Result<(String, String), ErrorCode> {
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 1 };
-        let asked = RoutedCall::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
-        asked.map(|asked| (asked.service, asked.method)).map_err(|error| error.code())
+        let routed = RoutedCall::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
+        routed.map(|routed| (routed.service, routed.method)).map_err(|error| error.code())
     }
 
     #[test]
@@ -244,11 +244,11 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_say_who_it_is() {
+    fn reads_client_name_from_header() {
         let info = vec![(CALLER.into(), "shop.Orders".into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
-        let asked = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
-        assert_eq!(asked.call(Caller::anonymous()).client, "shop.Orders");
+        let routed = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
+        assert_eq!(routed.call(Caller::anonymous()).client, "shop.Orders");
     }
 }

@@ -1,4 +1,4 @@
-//! Thrift clients at the frontend, in front of real sockets.
+//! Tests of the Thrift listener and proxy, with in-memory clients and instances.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -42,7 +42,7 @@ const ANY_SIZE: Limits = Limits { message_bytes_max: usize::MAX, depth_max: 64, 
 const TRANSPORTS: [ThriftTransport; 4] =
     [ThriftTransport::Framed, ThriftTransport::Unframed, ThriftTransport::Header, ThriftTransport::Http];
 
-fn speaks(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<ThriftInstance> {
+fn speaks/*=>thrift_format*/(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<ThriftInstance> {
     Some(ThriftInstance { transport: transport.into(), protocol: protocol.into(), ..Default::default() })
 }
 
@@ -52,7 +52,7 @@ fn frontend(node: &MeshTestNode<ThriftPool>, config: ThriftConfig) -> ThriftList
     ThriftListener::new("n1", node.calls.clone(), (None, Authenticator::off()), config, tls, node.tasks.clone())
 }
 
-/// A port with its clients, the first to come at the end.
+/// A fake listener that accepts these connections, starting from the last.
 struct Port(Vec<DuplexStream>);
 
 impl Listener for Port {
@@ -70,7 +70,7 @@ impl Listener for Port {
     }
 }
 
-/// A client of the frontend: what it writes is read there, and what the frontend writes here.
+/// A Thrift client on an in-memory connection to the frontend.
 pub(super) struct Client {
     pub(super) io: DuplexStream,
     buffer: BytesMut,
@@ -82,7 +82,7 @@ impl Client {
         Client::connect_to(frontend, transport, "Echo", CancellationToken::new())
     }
 
-    /// To a port of `service`.
+    /// Connects to a port whose default service is `service`.
     pub(super) fn connect_to(
         frontend: &ThriftListener,
         transport: Transport,
@@ -103,15 +103,15 @@ impl Client {
     }
 
     /// Makes a call in framed binary. An exception's message is the error.
-    async fn ask(&mut self, method: &str, body: &[u8]) -> Result<(), String> {
+    async fn ask/*=>invoke*/(&mut self, method: &str, body: &[u8]) -> Result<(), String> {
         self.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 1, body))).await;
         self.outcome().await
     }
 
     async fn outcome(&mut self) -> Result<(), String> {
-        let answer = self.next().await.expect("an answer");
-        let is_reply = Head::split(&answer.payload).expect("a message").0.kind == MessageType::Reply;
-        if is_reply { Ok(()) } else { Err(exception(&answer)) }
+        let response = self.next().await.expect("a response");
+        let is_reply = Head::split(&response.payload).expect("a message").0.kind == MessageType::Reply;
+        if is_reply { Ok(()) } else { Err(exception(&response)) }
     }
 
     pub(super) async fn next(&mut self) -> Option<Message> {
@@ -142,13 +142,14 @@ pub(super) fn exception(message: &Message) -> String {
     Exception::read(head.protocol, &body).expect("an exception").message
 }
 
-/// An instance that answers `echo` with its arguments and ends the connection at anything else. Says what was called.
+/// Starts an instance that answers `echo` with its arguments, and closes the connection on any other two-way call.
+/// Returns the names of the called methods.
 fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<String>>> {
-    let mut taken = net.take(port);
+    let mut incoming = net.take(port);
     let called = Arc::new(Mutex::new(Vec::new()));
     let seen = called.clone();
     tokio::spawn(async move {
-        while let Some(mut io) = taken.recv().await {
+        while let Some(mut io) = incoming.recv().await {
             let seen = seen.clone();
             tokio::spawn(async move {
                 let mut messages = Messages::new(transport, ANY_SIZE);
@@ -159,8 +160,8 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
                     match (head.name, head.kind) {
                         (_, MessageType::Oneway) => {}
                         ("echo", _) => {
-                            let answer = Head { kind: MessageType::Reply, ..head }.join(&body);
-                            io.write_all(&envelope.wrap(answer)).await.expect("taken");
+                            let reply = Head { kind: MessageType::Reply, ..head }.join(&body);
+                            io.write_all(&envelope.wrap(reply)).await.expect("sent");
                         }
                         _ => return,
                     }
@@ -178,7 +179,7 @@ fn instances(node: &MeshTestNode<ThriftPool>, records: &[InstanceRecord]) {
     node.view.send_replace(Arc::new(view));
 }
 
-/// A node that is the home of instances at these ports.
+/// Starts a node that is the home of one instance per port.
 async fn home(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<ThriftPool>) {
     home_with(ports, CallsConfig::default()).await
 }
@@ -190,7 +191,7 @@ async fn home_with(ports: &[u16], config: CallsConfig) -> (Arc<MemoryNet>, MeshT
     (net, node)
 }
 
-/// The struct {1: a string of so many bytes} in binary.
+/// Encodes the struct `{1: string}` in the binary protocol, with a string of `bytes` bytes.
 fn string(bytes: usize) -> Vec<u8> {
     [&b"\x0b\x00\x01"[..], &(bytes as u32).to_be_bytes(), &vec![0; bytes + 1]].concat()
 }
@@ -202,8 +203,8 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
     for (at, transport) in TRANSPORTS.into_iter().enumerate() {
         for protocol in [ThriftProtocol::Binary, ThriftProtocol::Compact] {
             let port = 80 + at as u16 * 2 + protocol as u16;
-            let spoken = [Transport::Framed, Transport::Unframed, Transport::Header, Transport::Http][at];
-            let called = serve(&net, port, spoken);
+            let instance_transport = [Transport::Framed, Transport::Unframed, Transport::Header, Transport::Http][at];
+            let called = serve(&net, port, instance_transport);
             let instance =
                 InstanceRecord { thrift: speaks(transport, protocol), ..record(port.into(), far.id(), port) };
             instances(&near, std::slice::from_ref(&instance));
@@ -211,7 +212,7 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
             for client in [Protocol::Binary, Protocol::OldBinary, Protocol::Compact] {
                 let body = weft_thrift_wire::translate(Protocol::Binary, client, &TEA.into(), Limits::default());
                 let payload = call(client, "echo", 7, &body.clone().expect("a struct"));
-                let ways = [
+                let cases = [
                     (Transport::Unframed, payload.clone()),
                     (Transport::Framed, Envelope::Framed.wrap(payload.clone())),
                     (
@@ -220,13 +221,13 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
                     ),
                     (Transport::Http, Http::request("h", "/Echo", &payload)),
                 ];
-                for (way, bytes) in ways {
-                    let mut connection = Client::connect(&frontend, way);
+                for (client_transport, bytes) in cases {
+                    let mut connection = Client::connect(&frontend, client_transport);
                     connection.send(&bytes).await;
-                    let answer = connection.next().await.expect("an answer");
-                    let wanted = Head { protocol: client, kind: MessageType::Reply, name: "echo", seqid: 7 };
-                    let read = Head::split(&answer.payload).expect("a message");
-                    assert_eq!(read, (wanted, body.clone().expect("a struct")), "{client:?} {way:?} to {transport:?}");
+                    let response = connection.next().await.expect("a response");
+                    let expected = Head { protocol: client, kind: MessageType::Reply, name: "echo", seqid: 7 };
+                    let read = Head::split(&response.payload).expect("a message");
+                    assert_eq!(read, (expected, body.clone().expect("a struct")), "{client:?} {client_transport:?} to {transport:?}");
                 }
             }
             assert_eq!(called.lock().len(), 12);
@@ -248,32 +249,32 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
         frames.extend(Envelope::Framed.wrap(call(Protocol::Binary, name, seqid as i32, TEA)));
     }
     client.send(&frames).await;
-    let first = client.next().await.expect("an answer");
+    let first = client.next().await.expect("a response");
     assert_eq!(Head::split(&first.payload).expect("a message").0.kind, MessageType::Reply);
-    let unknown = exception(&client.next().await.expect("an answer"));
+    let unknown = exception(&client.next().await.expect("a response"));
     assert!(
         unknown.starts_with("UNKNOWN_SERVICE: no service")
             && unknown.contains("is registered in")
             && unknown.ends_with("(node n1)"),
         "{unknown}"
     );
-    let lost = exception(&client.next().await.expect("an answer"));
+    let lost = exception(&client.next().await.expect("a response"));
     assert!(lost.starts_with("OUTCOME_UNKNOWN: "), "{lost}");
-    let last = client.next().await.expect("an answer");
+    let last = client.next().await.expect("a response");
     assert_eq!(Head::split(&last.payload).expect("a message").0.seqid, 3);
-    // What may have run is not made again.
+    // A call that may have run is not retried.
     assert_eq!(*called.lock(), ["echo", "vanish", "echo"]);
 
     let large = Envelope::Framed.wrap(call(Protocol::Compact, "echo", 4, &vec![0; 200 << 10]));
     client.send(&large).await;
-    let refused = exception(&client.next().await.expect("an answer"));
+    let refused = exception(&client.next().await.expect("a response"));
     assert!(refused.starts_with("TOO_LARGE: ") && refused.contains("thrift.message_bytes_max"), "{refused}");
     client.send(&Envelope::Framed.wrap(call(Protocol::Compact, "echo", 5, b"\0"))).await;
-    assert_eq!(Head::split(&client.next().await.expect("it lives").payload).expect("a message").0.seqid, 5);
+    assert_eq!(Head::split(&client.next().await.expect("the connection is still open").payload).expect("a message").0.seqid, 5);
 }
 
 #[tokio::test]
-async fn a_oneway_call_goes_on_when_its_client_has_gone() {
+async fn oneway_call_continues_after_client_disconnects() {
     let net = MemoryNet::new();
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     instances(&node, &[record(1, node.id(), 80)]);
@@ -292,7 +293,7 @@ async fn a_oneway_call_goes_on_when_its_client_has_gone() {
 }
 
 #[tokio::test]
-async fn what_is_no_thrift_ends_its_connection_alone() {
+async fn invalid_input_closes_only_its_connection() {
     let node = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
     assert_eq!(node.id(), NodeId(1));
     let frontend =
@@ -302,7 +303,7 @@ async fn what_is_no_thrift_ends_its_connection_alone() {
         (b"\x16\x03\x01\x02\x00\x01", Ending::Tls),
         (b"\x00\x00\x00\x00\x80\x01", Ending::Protocol),
         (b"GET / HTTP/1.1\r\n\r\n", Ending::Protocol),
-        // It stops in the middle of a message.
+        // The client stalls in the middle of a message.
         (b"\x80\x01\x00\x01\x00\x00", Ending::Slow),
     ] {
         let before = frontend.inner.metrics.ended_count(why);
@@ -316,7 +317,7 @@ async fn what_is_no_thrift_ends_its_connection_alone() {
     assert_eq!(frontend.inner.metrics.memory_bytes.get(), 0);
 }
 
-/// An instance that breaks the rules as the method's name says.
+/// An instance that violates the protocol in the way that the method's name selects.
 async fn misbehave(mut io: DuplexStream) {
     let mut messages = Messages::new(Transport::Framed, Limits::default());
     let mut buffer = BytesMut::new();
@@ -333,7 +334,7 @@ async fn misbehave(mut io: DuplexStream) {
             "twice" => answer(right).repeat(2),
             _ => answer(right),
         };
-        io.write_all(&bytes).await.expect("taken");
+        io.write_all(&bytes).await.expect("sent");
         if head.name == "half" {
             return;
         }
@@ -341,13 +342,13 @@ async fn misbehave(mut io: DuplexStream) {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_none_costs_its_own_call_and_no_other() {
+async fn invalid_response_fails_only_its_call() {
     let net = MemoryNet::new();
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     instances(&node, &[record(1, node.id(), 80)]);
-    let mut taken = net.take(80);
+    let mut incoming = net.take(80);
     tokio::spawn(async move {
-        while let Some(io) = taken.recv().await {
+        while let Some(io) = incoming.recv().await {
             tokio::spawn(misbehave(io));
         }
     });
@@ -361,19 +362,19 @@ async fn an_answer_that_is_none_costs_its_own_call_and_no_other() {
         ("half", "before the response was complete"),
     ] {
         client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 7, TEA))).await;
-        let told = exception(&client.next().await.expect("an answer"));
-        assert!(told.starts_with("OUTCOME_UNKNOWN: ") && told.contains(why), "{method}: {told}");
+        let error = exception(&client.next().await.expect("a response"));
+        assert!(error.starts_with("OUTCOME_UNKNOWN: ") && error.contains(why), "{method}: {error}");
     }
     for (seqid, method) in [(8, "twice"), (9, "echo")] {
         client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, seqid, TEA))).await;
-        let answer = client.next().await.expect("an answer");
-        let head = Head::split(&answer.payload).expect("a message").0;
+        let response = client.next().await.expect("a response");
+        let head = Head::split(&response.payload).expect("a message").0;
         assert_eq!((head.kind, head.name, head.seqid), (MessageType::Reply, method, seqid));
     }
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() {
+async fn oversized_theader_frame_leaves_connection_open() {
     let net = MemoryNet::new();
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     serve(&net, 80, Transport::Framed);
@@ -383,15 +384,15 @@ async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() 
     let mut client = Client::connect(&frontend, Transport::Header);
     let headers = |seqid| Envelope::Header(Header { seqid, info: vec![("a".into(), "b".into())], ..Header::default() });
     client.send(&headers(1).wrap(call(Protocol::Binary, "echo", 1, &vec![0; 200 << 10]))).await;
-    let refused = client.next().await.expect("an answer");
+    let refused = client.next().await.expect("a response");
     assert!(exception(&refused).starts_with("TOO_LARGE: "), "{}", exception(&refused));
     assert!(matches!(refused.envelope, Envelope::Header(Header { seqid: 1, .. })), "{:?}", refused.envelope);
     client.send(&headers(2).wrap(call(Protocol::Binary, "echo", 2, TEA))).await;
-    assert_eq!(Head::split(&client.next().await.expect("it lives").payload).expect("a message").0.seqid, 2);
+    assert_eq!(Head::split(&client.next().await.expect("the connection is still open").payload).expect("a message").0.seqid, 2);
 }
 
 #[tokio::test]
-async fn clients_that_speak_the_compact_protocol_of_fbthrift_are_told_what_they_may_speak() {
+async fn rejects_fbthrift_compact_protocol_with_explanation() {
     let node = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
     let frontend = frontend(&node, ThriftConfig::default());
     for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(Header::default())] {
@@ -399,32 +400,32 @@ async fn clients_that_speak_the_compact_protocol_of_fbthrift_are_told_what_they_
         client.send(&envelope.wrap(b"\x82\x22\x07\x04echo\x00".to_vec())).await;
         let mut last = Vec::new();
         client.io.read_to_end(&mut last).await.expect("it ends");
-        let said = String::from_utf8_lossy(&last);
-        assert!(said.contains("INVALID_ARGUMENT: the compact protocol of fbthrift"), "{envelope:?}: {said}");
+        let text = String::from_utf8_lossy(&last);
+        assert!(text.contains("INVALID_ARGUMENT: the compact protocol of fbthrift"), "{envelope:?}: {text}");
     }
 }
 
-/// One call over `io`, and what is answered.
+/// Makes one `echo` call over `io` and returns the response.
 async fn echo(mut io: impl AsyncRead + AsyncWrite + Unpin) -> Message {
     io.write_all(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 7, TEA))).await.expect("it is read");
     io.flush().await.expect("it is read");
     let mut messages = Messages::new(Transport::Framed, Limits::default());
     let mut buffer = BytesMut::new();
-    next(&mut io, &mut messages, &mut buffer).await.expect("an answer")
+    next(&mut io, &mut messages, &mut buffer).await.expect("a response")
 }
 
 #[tokio::test]
-async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
+async fn tls_port_accepts_plaintext_only_if_configured() {
     let net = MemoryNet::new();
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
     let ca = authority();
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let issued = ca.issue(&*host, "weft.example", &[], &[]).expect("a certificate");
-    let cert = folder.path().join("cert.pem");
-    let key = folder.path().join("key.pem");
+    let cert = directory.path().join("cert.pem");
+    let key = directory.path().join("key.pem");
     std::fs::write(&cert, &issued.cert_pem).and_then(|()| std::fs::write(&key, &issued.key_pem)).expect("written");
     let roots = Arc::new(weft_tls::roots_in(&ca.issued().cert_pem).expect("a CA"));
     let client = Arc::new(weft_tls::client(&host, roots, &[]).expect("a client"));
@@ -435,31 +436,31 @@ async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
         let near = Client::connect(&frontend, Transport::Framed).io;
         let name = "weft.example".try_into().expect("a name");
         let encrypted = TlsConnector::from(client.clone()).connect(name, near).await.expect("a handshake");
-        let answer = echo(encrypted).await;
-        assert_eq!(Head::split(&answer.payload).expect("a message").0.kind, MessageType::Reply);
+        let response = echo(encrypted).await;
+        assert_eq!(Head::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
 
-        let answer = echo(Client::connect(&frontend, Transport::Framed).io).await;
+        let response = echo(Client::connect(&frontend, Transport::Framed).io).await;
         if plain {
-            assert_eq!(Head::split(&answer.payload).expect("a message").0.kind, MessageType::Reply);
+            assert_eq!(Head::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
         } else {
-            let refused = exception(&answer);
+            let refused = exception(&response);
             assert!(refused.starts_with("FAILED_PRECONDITION: ") && refused.contains("thrift.tls"), "{refused}");
             let mut silent = Client::connect(&frontend, Transport::Framed).io;
-            silent.read_u8().await.expect_err("it holds no place for long");
+            silent.read_u8().await.expect_err("a silent connection is closed");
             assert_eq!(frontend.inner.metrics.ended_count(Ending::Handshake), 1);
         }
     }
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_taken_while_connections_stay() {
+async fn reloads_certificate_without_closing_connections() {
     let (net, node) = home(&[80]).await;
     serve(&net, 80, Transport::Framed);
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
-    let folder = tempfile::tempdir().expect("a folder");
-    let cert = folder.path().join("cert.pem");
-    let key = folder.path().join("key.pem");
-    // Writes a certificate of a new authority, and returns a client that believes no other.
+    let directory = tempfile::tempdir().expect("a directory");
+    let cert = directory.path().join("cert.pem");
+    let key = directory.path().join("key.pem");
+    // Writes a certificate from a new CA, and returns a client that trusts only that CA.
     let renew = || {
         let ca = authority();
         let issued = ca.issue(&*host, "weft.example", &[], &[]).expect("a certificate");
@@ -470,8 +471,8 @@ async fn a_new_certificate_is_taken_while_connections_stay() {
     let old = renew();
     let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), ..Default::default() };
     let frontend = frontend(&node, ThriftConfig { tls, ..ThriftConfig::default() });
-    let look = Arc::default();
-    frontend.watch_certificate(Arc::clone(&look));
+    let reload = Arc::default();
+    frontend.watch_certificate(Arc::clone(&reload));
     let connect = |client: &TlsConnector| {
         client.connect("weft.example".try_into().expect("a name"), Client::connect(&frontend, Transport::Framed).io)
     };
@@ -479,7 +480,7 @@ async fn a_new_certificate_is_taken_while_connections_stay() {
     let new = renew();
     let taken = async {
         loop {
-            look.notify_waiters();
+            reload.notify_waiters();
             match connect(&new).await {
                 Ok(io) => return io,
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
@@ -490,7 +491,7 @@ async fn a_new_certificate_is_taken_while_connections_stay() {
     for io in [before, after] {
         assert_eq!(Head::split(&echo(io).await.payload).expect("a message").0.kind, MessageType::Reply);
     }
-    assert!(connect(&old).await.is_err(), "the old certificate is not shown any more");
+    assert!(connect(&old).await.is_err(), "the old certificate is no longer presented");
 }
 
 #[tokio::test(start_paused = true)]
@@ -504,7 +505,7 @@ async fn each_port_has_its_service() {
     assert_eq!(Vec::from_iter(ports.iter().map(|(address, _)| address.port())), [1, 2]);
     let connect =
         |port: usize| Client::connect_to(&frontend, Transport::Framed, &ports[port].1, CancellationToken::new());
-    assert!(connect(0).ask("echo", TEA).await.is_err_and(|told| told.contains("thrift:Other")));
+    assert!(connect(0).ask("echo", TEA).await.is_err_and(|error| error.contains("thrift:Other")));
     assert_eq!(connect(0).ask("Echo:echo", TEA).await, Ok(()));
     assert_eq!(connect(1).ask("echo", TEA).await, Ok(()));
 }
@@ -512,7 +513,7 @@ async fn each_port_has_its_service() {
 #[tokio::test(start_paused = true)]
 async fn each_failure_has_one_line_in_the_log() {
     let log = tempfile::NamedTempFile::new().expect("a file");
-    // With one subscriber alone, another test's thread would decide whether a line is wanted.
+    // With only one subscriber, `tracing` would let another test's thread cache whether a call site is enabled.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().expect("a file")).finish();
     let _of_this_thread = tracing::subscriber::set_default(logged);

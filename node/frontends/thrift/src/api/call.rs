@@ -16,40 +16,40 @@ use super::names::{Names, QualifiedName};
 
 const JSON: &str = "application/json";
 
-/// The request that calls `method`, "shop.Cart/Get", which may have a namespace before it.
+/// Builds the JSON request for `method`, such as `shop.Cart/Get` or `namespace/shop.Cart/Get`.
 ///
 /// # Errors
-/// That is no method of a gRPC service.
+/// Fails if `method` is not a valid gRPC method name.
 pub(super) fn request(names: &Names, method: &str, json: String, timeout_ms: u32) -> Result<Request<Body>, Error> {
-    let wrong = || {
+    let invalid = || {
         let message = format!(
             "method is {}: use a gRPC method such as shop.Cart/Get; call Thrift services with their own clients",
             shown(method)
         );
         error(ErrorCode::InvalidArgument, message)
     };
-    let (service, method) = method.rsplit_once('/').ok_or_else(wrong)?;
+    let (service, method) = method.rsplit_once('/').ok_or_else(invalid)?;
     let QualifiedName { namespace, name: service } = names.read(service);
     let is_name =
         |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
     if ![namespace.as_str(), service.as_str(), method].into_iter().all(is_name) {
-        return Err(wrong());
+        return Err(invalid());
     }
     let timeout = if timeout_ms > 0 { format!("&timeout={timeout_ms}ms") } else { String::new() };
     let request = Request::post(format!("/v1/call/{service}/{method}?namespace={namespace}{timeout}"));
-    request.header(CONTENT_TYPE, JSON).header(ACCEPT, JSON).body(Body::from(json)).map_err(|_| wrong())
+    request.header(CONTENT_TYPE, JSON).header(ACCEPT, JSON).body(Body::from(json)).map_err(|_| invalid())
 }
 
-/// What the service answers, with whatever status.
+/// Sends the request. Any gRPC status from the service, including an error, is returned as a `CallResult`.
 ///
 /// # Errors
-/// Weft's own failure.
-pub(super) async fn make(json: Router, caller: Caller, mut request: Request<Body>) -> Result<CallResult, Error> {
+/// Returns Weft's own errors.
+pub(super) async fn make/*=>send*/(json: Router, caller: Caller, mut request: Request<Body>) -> Result<CallResult, Error> {
     request.extensions_mut().insert(caller);
-    let Ok(answer) = json.oneshot(request).await;
-    let (head, body) = answer.into_parts();
-    // It is whole already, and within `api.message_bytes_max`.
-    let body = to_bytes(body, usize::MAX).await.map_err(|why| error(ErrorCode::OutcomeUnknown, why.to_string()))?;
+    let Ok(response) = json.oneshot(request).await;
+    let (head, body) = response.into_parts();
+    // The body is already buffered, and limited by `api.message_bytes_max`.
+    let body = to_bytes(body, usize::MAX).await.map_err(|cause| error(ErrorCode::OutcomeUnknown, cause.to_string()))?;
     if head.status.is_success() {
         let json = String::from_utf8_lossy(&body).into_owned();
         return Ok(CallResult { json, status: "OK".into(), detail: String::new() });

@@ -22,7 +22,7 @@ use weft_control::metadata::topics::TopicAdmin;
 use weft_host::Tasks;
 use weft_mesh::{BodySink, CallError, ThriftAnswer};
 use weft_proto::v1::{Error, ErrorCode};
-use weft_thrift::{Failure as Wrong, Form, serve, thrown};
+use weft_thrift::{Failure, Form, serve, thrown};
 use weft_thrift_wire::{Head, Limits, MessageType, Tree};
 
 use super::client::Waiting;
@@ -30,7 +30,7 @@ use super::connection::Served;
 use super::route::RoutedCall;
 pub(super) use session::Client;
 
-/// Values of one call's arguments: 1,000 events with all that they may have.
+/// The maximum number of values in a call's arguments. It allows for 1,000 events with every optional part.
 const VALUES_MAX: usize = 1 << 18;
 
 /// The backends of the Thrift API. Cheap to clone.
@@ -49,63 +49,65 @@ pub struct ThriftApi {
 }
 
 impl ThriftApi {
-    /// Where its clients' subscriptions run.
+    /// Returns the handle that starts subscriptions for this API's clients.
     fn opener(&self) -> SubscriptionOpener {
         SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() }
     }
 }
 
 impl Served<'_> {
-    /// Makes a call of the API. What fails there is the exception that `weft.thrift` declares.
+    /// Serves a call to Weft's own API. A method's failure is returned as the exception that `weft.thrift` declares.
     ///
     /// # Errors
-    /// The client has gone, there is no such method, or its arguments cannot be read at all.
-    pub(super) async fn own(
+    /// Fails if the client disconnects, the method is unknown, the arguments cannot be decoded, or the memory budget is
+    /// exhausted.
+    pub(super) async fn own/*=>call_builtin*/(
         &mut self,
         api: &ThriftApi,
         caller: Caller,
-        asked: &RoutedCall,
+        call: &RoutedCall,
         head: &Head<'_>,
         arguments: &Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
         let form = Form::of(head.protocol);
         let limits = Limits { values_max: VALUES_MAX, ..self.frontend.limits() };
-        let unreadable = |wrong: weft_thrift_wire::Error| error(ErrorCode::InvalidArgument, wrong.to_string());
+        let unreadable = |cause: weft_thrift_wire::Error| error(ErrorCode::InvalidArgument, cause.to_string());
         let tree = Form::read(head.protocol, arguments, limits).map_err(unreadable)?;
-        // They are in the message, in the tree, and then in what is asked of a room.
+        // The arguments exist three times: in the message, in the tree, and in the request to the backend.
         self.hold(2 * arguments.len() + tree.values() * size_of::<Tree>())?;
-        // What somebody has begun is nobody else's, though both use one connection.
-        let same = self.own.take().filter(|own| own.is_of(&caller));
-        let mut own = same.unwrap_or_else(|| Client::new(api.clone(), caller, self.stop.clone()));
-        own.named_in(asked.namespace());
+        // A connection can carry calls from different callers. A new caller must not inherit the previous one's
+        // subscriptions.
+        let existing = self.own.take().filter(|session| session.is_of(&caller));
+        let mut session = existing.unwrap_or_else(|| Client::new(api.clone(), caller, self.stop.clone()));
+        session.named_in(call.namespace());
         let bytes_max = limits.message_bytes_max;
         let io = (head.kind != MessageType::Oneway).then_some(&mut self.io);
         let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
-        let late = || error(ErrorCode::Deadline, "the call's deadline (weft-timeout-ms) was exceeded");
-        let served = tokio::select! {
+        let timed_out = || error(ErrorCode::Deadline, "the call's deadline (weft-timeout-ms) was exceeded");
+        let outcome = tokio::select! {
             biased;
-            served = Box::pin(serve(&mut own, asked.method(), tree, form)) => served,
-            // Dropped, the client leaves its groups.
+            outcome = Box::pin(serve(&mut session, call.method(), tree, form)) => outcome,
+            // Returning drops the session, which leaves its consumer groups.
             gone = client.due() => return Err(gone.err().unwrap_or(CallError::Gone)),
-            // Without a deadline of the client's, each method has its own limits.
-            () = due(asked.named_deadline()) => Some(Err(Wrong::Thrown(late()))),
+            // If the client set no deadline, only the method's own timeouts apply.
+            () = due(call.named_deadline()) => Some(Err(Failure::Thrown(timed_out()))),
         };
-        self.own = Some(own);
-        let result = match served {
+        self.own = Some(session);
+        let result = match outcome {
             Some(Ok(result)) => result,
-            Some(Err(Wrong::Thrown(error))) => thrown(error, form),
-            Some(Err(Wrong::Arguments(misfit))) => {
-                thrown(error(ErrorCode::InvalidArgument, format!("{}: {misfit}", asked.method())), form)
+            Some(Err(Failure::Thrown(error))) => thrown(error, form),
+            Some(Err(Failure::Arguments(mismatch))) => {
+                thrown(error(ErrorCode::InvalidArgument, format!("{}: {mismatch}", call.method())), form)
             }
-            None => return Err(unknown(asked.method()).into()),
+            None => return Err(unknown(call.method()).into()),
         };
         let result = result.write(head.protocol);
         self.hold(result.len())?;
         Ok((ThriftAnswer { kind: MessageType::Reply, info: Vec::new() }, result))
     }
 
-    /// Takes so many bytes more for this call.
-    fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+    /// Reserves `bytes` more of the memory budget for this call.
+    fn hold/*=>reserve*/(&mut self, bytes: usize) -> Result<(), Error> {
         if self.grant.resize(self.grant.bytes() + bytes as u64) {
             return Ok(());
         }
@@ -120,14 +122,14 @@ impl Served<'_> {
 }
 
 /// Resolves at the deadline, if there is one.
-async fn due(deadline: Option<Instant>) {
+async fn due/*=>wait_for_deadline*/(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
 
-fn unknown(method: &str) -> Error {
+fn unknown/*=>unknown_method*/(method: &str) -> Error {
     let message = format!(
         "Weft's own API (weft.thrift) has no method {method:?}; to call another service, name it with \
          TMultiplexedProtocol, the THeader header `service`, an HTTP path, or a dedicated port \

@@ -5,19 +5,19 @@ use weft_proto::v1;
 
 pub(super) use weft_broker::sessions::polled::{GroupName, QualifiedName};
 
-/// How names are read and written for a client.
+/// Resolves and abbreviates names relative to a client's default namespace.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
-    /// That of names without one.
+    /// The namespace of unqualified names.
     namespace: String,
 }
 
 impl Names {
-    pub(super) fn of(namespace: &str) -> Names {
+    pub(super) fn of/*=>with_namespace*/(namespace: &str) -> Names {
         Names { namespace: namespace_or_default(namespace).to_owned() }
     }
 
-    /// A namespace; empty: that of names without one.
+    /// Returns `named`, or the default namespace if it is empty.
     pub(super) fn namespace<'a>(&'a self, named: &'a str) -> &'a str {
         if named.is_empty() { &self.namespace } else { named }
     }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_as_they_were_given() {
+    fn names_round_trip() {
         for (of, name, namespace) in
             [("", "orders", "default"), ("shop", "orders", "shop"), ("", "shop/orders", "shop")]
         {

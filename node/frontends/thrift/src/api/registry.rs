@@ -23,16 +23,16 @@ pub(super) fn handler(names: &Names, topic: &QualifiedName, handler: v1::Handler
     Handler { topic, group, handler, state, problem, since_ms }
 }
 
-/// What is registered, as `weft service register` reads it.
-pub(super) fn registration(of: QualifiedName, instance: Instance) -> Result<v1::RegisterInstanceRequest, Error> {
+/// Builds a registration request, parsing its fields as `weft service register` does.
+pub(super) fn registration(service: QualifiedName, instance: Instance) -> Result<v1::RegisterInstanceRequest, Error> {
     let invalid = |message: String| error(ErrorCode::InvalidArgument, message);
     let kind =
         (!instance.check.is_empty()).then(|| checks::check_kind(&instance.check)).transpose().map_err(invalid)?;
-    let is_thrift = of.name.starts_with(THRIFT) || !instance.speaks.is_empty();
+    let is_thrift = service.name.starts_with(THRIFT) || !instance.speaks.is_empty();
     let thrift = is_thrift.then(|| checks::thrift(&instance.speaks)).transpose().map_err(invalid)?;
     Ok(v1::RegisterInstanceRequest {
-        service: of.name,
-        namespace: of.namespace,
+        service: service.name,
+        namespace: service.namespace,
         address: instance.address,
         tls: instance.tls,
         tls_ca_pem: instance.tls_ca_pem,
@@ -74,7 +74,7 @@ pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Sched
     })
 }
 
-pub(super) fn of_schedule(names: &Names, schedule: v1::Schedule) -> Schedule {
+pub(super) fn of_schedule/*=>from_schedule*/(names: &Names, schedule: v1::Schedule) -> Schedule {
     let mut cron = Cron::default();
     let mut every_ms = 0;
     let mut at_ms = 0;

@@ -20,8 +20,8 @@ use super::names::{GroupName, Names, QualifiedName};
 use super::subscriptions::Subscriptions;
 use super::{ThriftApi, call, registry};
 
-/// A connected client.
-pub(crate) struct Client {
+/// The state of one caller's use of the API on a connection.
+pub(crate) struct Client/*=>ApiSession*/ {
     api: ThriftApi,
     caller: Caller,
     names: Names,
@@ -29,29 +29,29 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// One that has not asked for anything yet. `stop`: the node leaves.
+    /// Creates a session without subscriptions. `stop` is cancelled when the node shuts down.
     pub(crate) fn new(api: ThriftApi, caller: Caller, stop: CancellationToken) -> Client {
         let subscriptions = Subscriptions::new(api.clone(), caller.clone(), stop);
         Client { api, caller, names: Names::default(), subscriptions }
     }
 
-    /// Whether it is this caller.
-    pub(crate) fn is_of(&self, caller: &Caller) -> bool {
+    /// Whether the session was opened by the same principal, authenticated in the same way.
+    pub(crate) fn is_of/*=>belongs_to*/(&self, caller: &Caller) -> bool {
         self.caller.principal == caller.principal && self.caller.proof == caller.proof
     }
 
-    /// Has names without a namespace be of this one.
-    pub(crate) fn named_in(&mut self, namespace: &str) {
+    /// Sets the namespace of unqualified names.
+    pub(crate) fn named_in/*=>set_namespace*/(&mut self, namespace: &str) {
         self.names = Names::of(namespace);
     }
 
-    /// Bytes of events that wait for it.
+    /// Returns the size of the events that are buffered for the client.
     pub(crate) fn bytes(&self) -> usize {
         self.subscriptions.bytes()
     }
 
-    /// Keeps up with what comes for it while it is busy. Dropped at any time, it forgets nothing.
-    pub(crate) async fn tend(&mut self) -> Infallible {
+    /// Drives the session's consumers between calls. Cancel safe.
+    pub(crate) async fn tend/*=>drive*/(&mut self) -> Infallible {
         self.subscriptions.tend().await
     }
 
@@ -199,28 +199,28 @@ impl Weft for Client {
     }
 
     async fn create_group(&mut self, group: v1::Group) -> Result<v1::Group, Error> {
-        let of = self.names.read(&group.topic);
+        let qualified = self.names.read(&group.topic);
         let v1::Group { name: group, start, settings, .. } = group;
-        let QualifiedName { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = qualified.clone();
         let request = v1::CreateGroupRequest { topic, namespace, group, start, settings };
-        self.api.topics.create_group(&self.caller, request).await.map(|group| self.names.group(&of, group))
+        self.api.topics.create_group(&self.caller, request).await.map(|group| self.names.group(&qualified, group))
     }
 
     async fn describe_group(&mut self, topic: String, group: String) -> Result<v1::GroupDescription, Error> {
-        let of = self.names.read(&topic);
-        let QualifiedName { namespace, name: topic } = of.clone();
+        let qualified = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = qualified.clone();
         let request = v1::DescribeGroupRequest { topic, namespace, group };
         let described = self.api.topics.describe_group(&self.caller, request).await?;
-        let group = described.group.map(|group| self.names.group(&of, group));
+        let group = described.group.map(|group| self.names.group(&qualified, group));
         Ok(v1::GroupDescription { group, ..described })
     }
 
     async fn list_groups(&mut self, topic: String) -> Result<Vec<v1::Group>, Error> {
-        let of = self.names.read(&topic);
-        checks::topic(&of.namespace, &of.name)?;
-        let QualifiedName { namespace, name: topic } = of.clone();
+        let qualified = self.names.read(&topic);
+        checks::topic(&qualified.namespace, &qualified.name)?;
+        let QualifiedName { namespace, name: topic } = qualified.clone();
         let groups = self.api.topics.groups(v1::ListGroupsRequest { namespace, topic, ..Default::default() }).await?;
-        Ok(groups.into_iter().map(|group| self.names.group(&of, group)).collect())
+        Ok(groups.into_iter().map(|group| self.names.group(&qualified, group)).collect())
     }
 
     async fn configure_group(
@@ -229,10 +229,10 @@ impl Weft for Client {
         group: String,
         settings: v1::GroupSettings,
     ) -> Result<v1::Group, Error> {
-        let of = self.names.read(&topic);
-        let QualifiedName { namespace, name: topic } = of.clone();
+        let qualified = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = qualified.clone();
         let request = v1::ConfigureGroupRequest { topic, namespace, group, settings: Some(settings) };
-        self.api.topics.configure_group(&self.caller, request).await.map(|group| self.names.group(&of, group))
+        self.api.topics.configure_group(&self.caller, request).await.map(|group| self.names.group(&qualified, group))
     }
 
     async fn delete_group(&mut self, topic: String, group: String) -> Result<(), Error> {
@@ -272,14 +272,14 @@ impl Weft for Client {
             );
             return Err(error(ErrorCode::InvalidArgument, message));
         };
-        let of = self.names.read(&topic);
-        let QualifiedName { namespace, name: topic } = of.clone();
+        let qualified = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = qualified.clone();
         let service = service.to_owned();
         let method = method.to_owned();
         let request =
             v1::BindHandlerRequest { topic, namespace, group, service, method, ..v1::BindHandlerRequest::default() };
         let bound = self.api.bindings.bind(&self.caller, request).await?;
-        Ok(registry::handler(&self.names, &of, bound))
+        Ok(registry::handler(&self.names, &qualified, bound))
     }
 
     async fn unbind_handler(&mut self, topic: String, group: String) -> Result<(), Error> {
@@ -288,12 +288,12 @@ impl Weft for Client {
     }
 
     async fn list_handlers(&mut self, topic: String) -> Result<Vec<Handler>, Error> {
-        let of = self.names.read(&topic);
-        checks::topic(&of.namespace, &of.name)?;
-        let QualifiedName { namespace, name: topic } = of.clone();
+        let qualified = self.names.read(&topic);
+        checks::topic(&qualified.namespace, &qualified.name)?;
+        let QualifiedName { namespace, name: topic } = qualified.clone();
         let request = v1::ListHandlersRequest { namespace, topic, ..Default::default() };
         let handlers = self.api.bindings.list(&self.caller, request).await?;
-        Ok(handlers.into_iter().map(|handler| registry::handler(&self.names, &of, handler)).collect())
+        Ok(handlers.into_iter().map(|handler| registry::handler(&self.names, &qualified, handler)).collect())
     }
 
     async fn finish_event(&mut self, token: String, result: v1::HandleResponse) -> Result<(), Error> {
@@ -301,8 +301,8 @@ impl Weft for Client {
     }
 
     async fn register_instance(&mut self, instance: Instance) -> Result<v1::RegisterInstanceResponse, Error> {
-        let of = self.names.read(&instance.service_name);
-        self.api.services.register(&self.caller, registry::registration(of, instance)?).await
+        let qualified = self.names.read(&instance.service_name);
+        self.api.services.register(&self.caller, registry::registration(qualified, instance)?).await
     }
 
     async fn renew_instance(&mut self, instance: u64) -> Result<u32, Error> {

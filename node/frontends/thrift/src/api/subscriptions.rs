@@ -21,10 +21,10 @@ use weft_thrift::{Delivery, ObserveRequest, Observed, PollRequest};
 use super::ThriftApi;
 use super::names::{GroupName, QualifiedName};
 
-/// Events of an answer where the client names no number, and at most.
+/// The default and maximum number of events per response.
 const EVENTS_DEFAULT: usize = 100;
 const EVENTS_MAX: usize = 10_000;
-/// How long events are waited for where the client does not say: some libraries give up after 3 s.
+/// The default time to wait for events. It is short because some client libraries time out after 3 s.
 const WAIT_DEFAULT: Duration = Duration::from_secs(1);
 const WAIT_MS_MAX: u32 = 600_000;
 
@@ -38,29 +38,29 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// None yet. `stop`: the node leaves.
+    /// Creates an empty set. `stop` is cancelled when the node shuts down.
     pub(super) fn new(api: ThriftApi, caller: Caller, stop: CancellationToken) -> Subscriptions {
         Subscriptions { api, caller, stop, consumers: BTreeMap::new(), observers: BTreeMap::new() }
     }
 
-    /// Bytes of events that wait for the client.
+    /// Returns the size of the events that are buffered for the client.
     pub(super) fn bytes(&self) -> usize {
         let consumers = self.consumers.values().map(PolledConsumer::bytes);
         consumers.chain(self.observers.values().map(PolledObserver::bytes)).sum()
     }
 
-    /// Keeps up with what comes while the client is busy. Dropped at any time, it forgets nothing.
-    pub(super) async fn tend(&mut self) -> Infallible {
+    /// Drives the consumers between the client's calls. Cancel safe.
+    pub(super) async fn tend/*=>drive*/(&mut self) -> Infallible {
         if self.consumers.is_empty() {
             return std::future::pending().await;
         }
         select_all(self.consumers.values_mut().map(|consumer| Box::pin(consumer.tend()))).await.0
     }
 
-    /// Takes events of a group; the client joins it if it has not.
+    /// Returns a group's next events, joining the group first if necessary.
     ///
     /// # Errors
-    /// Those of a subscription.
+    /// Fails if the request is invalid, or if the subscription cannot be opened or has ended.
     pub(super) async fn poll(&mut self, group: GroupName, poll: PollRequest) -> Result<Vec<Delivery>, Error> {
         let (events_max, until) = limits(poll.events_max, poll.wait_ms)?;
         checks::name("group", &group.name)?;
@@ -88,47 +88,48 @@ impl Subscriptions {
         }
     }
 
-    /// Acks deliveries, and waits until that is committed.
+    /// Acks deliveries, and waits until the acks are committed.
     ///
     /// # Errors
-    /// The first refusal; all that is not refused is acked.
+    /// Returns the first error. The other deliveries are still acked.
     pub(super) async fn ack(&mut self, tokens: &[String], result: Bytes) -> Result<(), Error> {
         checks::ack_result(&result)?;
-        let mut refused = Ok(());
-        for ((group, topic), places) in read_tokens(tokens)? {
+        let mut outcome = Ok(());
+        for ((group, topic), positions) in read_tokens(tokens)? {
             let acked = match self.consumer(&group, Some(topic)) {
-                Ok(consumer) => consumer.ack(places, result.clone()).await,
-                Err(refusal) => Err(refusal),
+                Ok(consumer) => consumer.ack(positions, result.clone()).await,
+                Err(failure) => Err(failure),
             };
-            refused = refused.and(acked);
+            outcome = outcome.and(acked);
         }
-        refused
+        outcome
     }
 
-    /// Nacks, parks or extends deliveries, as `frame` says.
+    /// Nacks, dead-letters or extends deliveries, depending on the frame that `frame` builds.
     ///
     /// # Errors
-    /// These are no tokens, or the client does not have their events; what it has is settled all the same.
-    pub(super) async fn tell(
+    /// Fails if a token is malformed, or if the client does not hold its event. In the second case the other deliveries
+    /// are still processed.
+    pub(super) async fn tell/*=>settle*/(
         &mut self,
         tokens: &[String],
         frame: impl Fn(Vec<v1::OffsetRange>) -> Frame,
     ) -> Result<(), Error> {
-        let mut refused = Ok(());
-        for ((group, topic), places) in read_tokens(tokens)? {
-            let told = match self.consumer(&group, Some(topic)) {
-                Ok(consumer) => consumer.tell(places, &frame).await,
-                Err(refusal) => Err(refusal),
+        let mut outcome = Ok(());
+        for ((group, topic), positions) in read_tokens(tokens)? {
+            let sent = match self.consumer(&group, Some(topic)) {
+                Ok(consumer) => consumer.tell(positions, &frame).await,
+                Err(failure) => Err(failure),
             };
-            refused = refused.and(told);
+            outcome = outcome.and(sent);
         }
-        refused
+        outcome
     }
 
     /// Leaves a group.
     ///
     /// # Errors
-    /// The client does not consume from it.
+    /// Fails if the connection is not a member of the group.
     pub(super) fn leave(&mut self, group: &GroupName) -> Result<(), Error> {
         self.consumer(group, None)?;
         if let Some(consumer) = self.consumers.remove(group) {
@@ -137,16 +138,16 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Reads a topic without a group.
+    /// Reads a topic without a group. Reuses the topic's observer if the request continues from its position.
     ///
     /// # Errors
-    /// Those of a subscription.
+    /// Fails if the request is invalid, or if the subscription cannot be opened or has ended.
     pub(super) async fn observe(&mut self, topic: QualifiedName, observe: ObserveRequest) -> Result<Observed, Error> {
         let (events_max, until) = limits(observe.events_max, observe.wait_ms)?;
         let offsets = observe.offsets;
         let known = self.observers.remove(&topic);
-        let goes_on = |known: &PolledObserver| !offsets.is_empty() && known.is_at(&offsets, &observe.filter);
-        let mut observer = match known.filter(goes_on) {
+        let continues = |known: &PolledObserver| !offsets.is_empty() && known.is_at(&offsets, &observe.filter);
+        let mut observer = match known.filter(continues) {
             Some(observer) => observer,
             None => {
                 self.check_room()?;
@@ -170,7 +171,8 @@ impl Subscriptions {
         Ok(Observed { events: events.into_iter().map(seen).collect::<Result<_, _>>()?, offsets })
     }
 
-    /// A group that the client consumes from. `topic`: the id of its topic, if that is known.
+    /// Returns this connection's consumer for `group`. If `topic` is given, it must match the ID of the consumer's
+    /// topic.
     fn consumer(&mut self, group: &GroupName, topic: Option<u32>) -> Result<&mut PolledConsumer, Error> {
         let consumer = self.consumers.get_mut(group);
         consumer.filter(|consumer| topic.is_none_or(|topic| topic == consumer.topic)).ok_or_else(|| {
@@ -183,8 +185,8 @@ impl Subscriptions {
         })
     }
 
-    /// Whether it may subscribe once more.
-    fn check_room(&self) -> Result<(), Error> {
+    /// Fails if the connection has reached its subscription limit.
+    fn check_room/*=>check_capacity*/(&self) -> Result<(), Error> {
         if self.consumers.len() + self.observers.len() < SUBSCRIPTIONS_MAX {
             return Ok(());
         }
@@ -203,7 +205,7 @@ impl Drop for Subscriptions {
     }
 }
 
-/// How many events an answer may have, and until when they are waited for.
+/// Validates a request's limits, and returns the maximum number of events and the time until which to wait for them.
 fn limits(events_max: u32, wait_ms: u32) -> Result<(usize, Instant), Error> {
     let events = match events_max as usize {
         0 => EVENTS_DEFAULT,
@@ -224,14 +226,14 @@ fn limits(events_max: u32, wait_ms: u32) -> Result<(usize, Instant), Error> {
     Ok((events, Instant::now() + wait))
 }
 
-/// An event as an observer gets it.
-fn seen(seen: ObservedEvent) -> Result<Delivery, Error> {
-    let ObservedEvent { partition, offset, record, .. } = seen;
+/// Converts an observed event to its Thrift form.
+fn seen/*=>from_observed*/(observed: ObservedEvent) -> Result<Delivery, Error> {
+    let ObservedEvent { partition, offset, record, .. } = observed;
     Ok(Delivery { event: Some(event(record)?), partition, offset, ..Delivery::default() })
 }
 
-/// A delivery as the client gets it.
-fn delivered(group: &GroupName, topic: u32, delivery: v1::Delivery) -> Result<Delivery, Error> {
+/// Converts a delivery to its Thrift form, with its token.
+fn delivered/*=>from_delivery*/(group: &GroupName, topic: u32, delivery: v1::Delivery) -> Result<Delivery, Error> {
     let token = write_token(group, topic, &delivery);
     let v1::Delivery { partition, offset, attempt, .. } = delivery;
     Ok(Delivery { event: Some(event(delivery.event)?), partition, offset, attempt, token })

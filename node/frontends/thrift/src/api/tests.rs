@@ -1,4 +1,4 @@
-//! Clients of the API, in front of a node of one.
+//! Tests of the Thrift API against a single-node cluster.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -25,7 +25,7 @@ use weft_control::metadata::services::{self, ServiceAdmin};
 use weft_control::metadata::topics::TopicAdmin;
 use weft_host::BoxFuture;
 use weft_host::testing::MemoryDisk;
-use weft_mesh::testing::{MemoryNet, MeshTestNode as Carrier, authority};
+use weft_mesh::testing::{MemoryNet, MeshTestNode, authority};
 use weft_mesh::{CallsConfig, ThriftPool};
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
 use weft_proto::v1::{self, Error, ErrorCode, Event, GroupSettings, Receipt, Retry};
@@ -38,11 +38,11 @@ use super::ThriftApi;
 use crate::tests::{Client, call, exception};
 use crate::{ThriftConfig, ThriftListener};
 
-/// More than anything here takes.
+/// Longer than any step of these tests should take.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is beside the node in these tests: instances, and the other replicas.
-struct Nobody;
+/// A stub for the instance and cluster backends.
+struct Nobody/*=>StubBackend*/;
 
 impl services::InstanceBackend for Nobody {
     fn register<'a>(&'a self, _: &'a Caller, put: PutInstance) -> BoxFuture<'a, Result<InstanceRecord, Error>> {
@@ -80,8 +80,8 @@ impl cluster::ClusterBackend for Nobody {
     }
 }
 
-/// Answers calls with JSON as their method says, and others with what was asked.
-async fn called(_: axum::Extension<Caller>, uri: Uri, body: String) -> Response {
+/// A stub for the JSON API. `Lost` and `Large` fail, and other methods echo the URI and body.
+async fn called/*=>json_stub*/(_: axum::Extension<Caller>, uri: Uri, body: String) -> Response {
     match uri.path() {
         "/v1/call/shop.Cart/Lost" => {
             let theirs = r#"{"type": "urn:grpc:status:NOT_FOUND", "code": "NOT_FOUND", "detail": "no such cart"}"#;
@@ -96,7 +96,7 @@ fn too_large() -> Error {
     over(ErrorCode::TooLarge, "api.message_bytes_max", 7, "it is too large")
 }
 
-struct World {
+struct World/*=>TestCluster*/ {
     node: TestNode,
     frontend: ThriftListener,
     stop: CancellationToken,
@@ -133,13 +133,13 @@ impl World {
             json: axum::Router::new().fallback(called),
             tasks: node.tasks.clone(),
         };
-        let carrier = Carrier::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
+        let mesh = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
         let config = ThriftConfig::default();
         let tasks = node.tasks.clone();
         World {
             frontend: ThriftListener::new(
                 "n1",
-                carrier.calls.clone(),
+                mesh.calls.clone(),
                 (Some(api), Authenticator::off()),
                 config,
                 None,
@@ -155,12 +155,12 @@ impl World {
     }
 }
 
-/// A client that speaks framed binary.
-struct User {
+/// An API client that uses the framed transport and the binary protocol.
+struct User/*=>ApiClient*/ {
     client: Client,
 }
 
-/// The fields of a call's arguments.
+/// Builds an argument struct with field IDs from 1, omitting `None`s.
 fn arguments(values: Vec<Option<Tree>>) -> Tree {
     Tree::Struct((1..).zip(values).filter_map(|(id, value)| Some((id, value?))).collect())
 }
@@ -169,7 +169,7 @@ fn text(text: &str) -> Option<Tree> {
     text.to_owned().write(Form::Plain)
 }
 
-/// What a call has returned or thrown.
+/// Decodes a call's return value or declared exception.
 fn result<T: Value>(body: &[u8], protocol: Protocol) -> Result<T, Error> {
     let form = Form::of(protocol);
     let Ok(Tree::Struct(mut fields)) = Form::read(protocol, body, Limits::default()) else { panic!("no struct") };
@@ -184,8 +184,8 @@ impl User {
     async fn call<T: Value>(&mut self, method: &str, values: Vec<Option<Tree>>) -> Result<T, Error> {
         let body = arguments(values).write(Protocol::Binary);
         self.client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 1, &body))).await;
-        let answer = timeout(TIMEOUT, self.client.next()).await.expect("in time").expect("an answer");
-        let (head, body) = Head::split(&answer.payload).expect("a message");
+        let response = timeout(TIMEOUT, self.client.next()).await.expect("in time").expect("a response");
+        let (head, body) = Head::split(&response.payload).expect("a message");
         assert_eq!((head.kind, head.name), (MessageType::Reply, method));
         result(&body, Protocol::Binary)
     }
@@ -216,16 +216,16 @@ fn data(delivery: &Delivery) -> &[u8] {
 }
 
 #[tokio::test]
-async fn every_way_to_speak_reaches_the_api() {
-    let world = World::start().await;
-    world.node.topic(1).await;
+async fn serves_every_protocol_and_transport() {
+    let fixture = World::start().await;
+    fixture.node.topic(1).await;
     for (round, protocol) in [Protocol::Binary, Protocol::Compact, Protocol::Json].into_iter().enumerate() {
         let body = arguments(vec![text("t"), event("ä").write(Form::of(protocol))]).write(protocol);
         let named = call(protocol, "Weft:publish", 7, &body);
         let bare = call(protocol, "publish", 7, &body);
         let info = vec![("service".into(), "Weft".into())];
         let id = if protocol == Protocol::Compact { 2 } else { 0 };
-        let mut ways = vec![
+        let mut cases = vec![
             (Transport::Unframed, "Cart", named.clone()),
             (Transport::Framed, "Cart", Envelope::Framed.wrap(named)),
             (Transport::Framed, "Weft", Envelope::Framed.wrap(bare.clone())),
@@ -233,37 +233,37 @@ async fn every_way_to_speak_reaches_the_api() {
         ];
         if protocol != Protocol::Json {
             let header = Header { protocol: id, info, ..Header::default() };
-            ways.push((Transport::Header, "Cart", Envelope::Header(header).wrap(bare)));
+            cases.push((Transport::Header, "Cart", Envelope::Header(header).wrap(bare)));
         }
-        for (way, (transport, port, bytes)) in ways.into_iter().enumerate() {
-            let mut client = Client::connect_to(&world.frontend, transport, port, CancellationToken::new());
+        for (index, (transport, port, bytes)) in cases.into_iter().enumerate() {
+            let mut client = Client::connect_to(&fixture.frontend, transport, port, CancellationToken::new());
             client.send(&bytes).await;
-            let answer = client.next().await.expect("an answer");
-            let (head, body) = Head::split(&answer.payload).expect("a message");
+            let response = client.next().await.expect("a response");
+            let (head, body) = Head::split(&response.payload).expect("a message");
             assert_eq!((head.kind, head.name, head.seqid), (MessageType::Reply, "publish", 7));
             let receipt: Receipt = result(&body, protocol).expect("published");
-            assert_eq!(receipt.offset, Some((round * 5 + way) as u64), "{protocol:?} {transport:?}");
+            assert_eq!(receipt.offset, Some((round * 5 + index) as u64), "{protocol:?} {transport:?}");
         }
     }
-    let mut client = world.connect();
+    let mut client = fixture.connect();
     let polled = client.poll("g", 100).await.expect("events");
     assert!(polled.iter().all(|delivery| data(delivery) == "ä".as_bytes()), "{polled:?}");
     client.client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "get", 1, b"\0"))).await;
-    let unknown = exception(&client.client.next().await.expect("an answer"));
+    let unknown = exception(&client.client.next().await.expect("a response"));
     assert!(unknown.starts_with("UNKNOWN_SERVICE: Weft's own API") && unknown.contains("TMultiplexed"), "{unknown}");
     client.client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "poll", 1, b"\x0c\0\x01\x0b"))).await;
-    let garbage = exception(&client.client.next().await.expect("an answer"));
+    let garbage = exception(&client.client.next().await.expect("a response"));
     assert!(garbage.starts_with("INVALID_ARGUMENT: "), "{garbage}");
-    client.call::<()>("ping", vec![]).await.expect("it lives");
-    world.node.stop().await;
+    client.call::<()>("ping", vec![]).await.expect("the connection is still open");
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn what_a_client_has_not_acked_goes_to_others_when_it_ends() {
-    let world = World::start().await;
-    let topic = world.node.topic(1).await;
-    let mut first = world.connect();
-    let mut second = world.connect();
+async fn unacked_events_are_redelivered_after_disconnect() {
+    let fixture = World::start().await;
+    let topic = fixture.node.topic(1).await;
+    let mut first = fixture.connect();
+    let mut second = fixture.connect();
     for number in 0..3 {
         first.publish("default/t", event(&number.to_string())).await.expect("published");
     }
@@ -273,7 +273,7 @@ async fn what_a_client_has_not_acked_goes_to_others_when_it_ends() {
     let taken = first.poll("g", 1).await.expect("the next of its key");
     assert_eq!(data(&taken[0]), b"1");
     drop(first);
-    // Long before the ack deadline: its consumer has gone.
+    // The event is redelivered long before its ack deadline, because its consumer has disconnected.
     let again = second.poll("g", 1).await.expect("the same");
     assert_eq!((data(&again[0]), again[0].attempt), (&b"1"[..], 2));
     let reason = text("not now");
@@ -292,8 +292,8 @@ async fn what_a_client_has_not_acked_goes_to_others_when_it_ends() {
     assert_eq!((data(&third[0]), third[0].attempt), (&b"1"[..], 3));
     second.ack(&[&third[0]]).await.expect("acked");
 
-    // A node that stops answers what waits, and ends the connection behind it.
-    let mut last = world.connect();
+    // At shutdown, a pending poll returns, and then the connection closes.
+    let mut last = fixture.connect();
     let topic_name = "t".to_owned();
     let group = "late".to_owned();
     let start = v1::StartAt::Now.into();
@@ -301,24 +301,24 @@ async fn what_a_client_has_not_acked_goes_to_others_when_it_ends() {
     let polling = last.call::<Vec<Delivery>>("poll", vec![poll.write(Form::Plain)]);
     let (polled, ()) = tokio::join!(polling, async {
         let joined = async {
-            while world.node.registry.view().borrow().registry.groups_of(topic).count() < 2 {
+            while fixture.node.registry.view().borrow().registry.groups_of(topic).count() < 2 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
         timeout(TIMEOUT, joined).await.expect("it has joined");
-        world.stop.cancel();
+        fixture.stop.cancel();
     });
     assert_eq!(polled, Ok(Vec::new()));
     assert!(timeout(TIMEOUT, last.client.next()).await.expect("it ends").is_none());
-    world.node.stop().await;
+    fixture.node.stop().await;
 }
 
-/// Each shard sends a consumer one event at least, whatever it has asked for.
+/// Each shard sends a consumer at least one event, however few it requested, so events queue on the node.
 #[tokio::test]
-async fn events_that_wait_for_a_busy_client_are_its_own_when_it_fetches_them() {
-    let world = World::start().await;
-    world.node.topic(8).await;
-    let mut client = world.connect();
+async fn queued_events_do_not_expire_before_they_are_polled() {
+    let fixture = World::start().await;
+    fixture.node.topic(8).await;
+    let mut client = fixture.connect();
     let settings = GroupSettings { ack_deadline_ms: Some(4_000), max_deliveries: Some(1), ..GroupSettings::default() };
     let group = v1::Group { topic: "t".into(), name: "g".into(), settings: Some(settings), ..v1::Group::default() };
     client.call::<v1::Group>("createGroup", vec![group.write(Form::Plain)]).await.expect("created");
@@ -334,7 +334,7 @@ async fn events_that_wait_for_a_busy_client_are_its_own_when_it_fetches_them() {
         handled.push(data(&taken[0]).to_vec());
     }
     handled.sort();
-    assert_eq!(handled, [b"0", b"1", b"2", b"3", b"4"], "none was given up, none came twice");
+    assert_eq!(handled, [b"0", b"1", b"2", b"3", b"4"], "no event was dead-lettered or duplicated");
 
     client.publish("t", event("late")).await.expect("published");
     let late = client.poll("g", 1).await.expect("an event");
@@ -342,15 +342,15 @@ async fn events_that_wait_for_a_busy_client_are_its_own_when_it_fetches_them() {
     let tokens = vec![late[0].token.clone()];
     let extended = client.call::<()>("extend", vec![tokens.write(Form::Plain)]).await;
     assert_eq!(extended.map_err(|error| error.code()), Err(ErrorCode::FailedPrecondition));
-    world.node.stop().await;
+    fixture.node.stop().await;
 }
 
-/// All events are one partition's, whose owner has a part of the credit.
+/// All events are in one partition, whose leader holds only part of the credit.
 #[tokio::test]
-async fn who_polls_for_fewer_events_than_before_gets_them_all() {
-    let world = World::start().await;
-    world.node.topic(8).await;
-    let mut client = world.connect();
+async fn smaller_polls_still_receive_all_events() {
+    let fixture = World::start().await;
+    fixture.node.topic(8).await;
+    let mut client = fixture.connect();
     for number in 0..20 {
         client.publish("t", event(&number.to_string())).await.expect("published");
     }
@@ -362,49 +362,49 @@ async fn who_polls_for_fewer_events_than_before_gets_them_all() {
         handled.extend(taken.iter().map(|delivery| delivery.offset));
     }
     assert_eq!(handled, (0..20).collect::<Vec<_>>());
-    world.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn observers_go_on_where_they_were_on_any_connection() {
-    let world = World::start().await;
-    let mut client = world.connect();
+async fn observer_resumes_on_any_connection() {
+    let fixture = World::start().await;
+    let mut client = fixture.connect();
     let topic = v1::Topic { name: "shop/seen".into(), partitions: 2, ..v1::Topic::default() };
-    let made: v1::Topic = client.call("createTopic", vec![topic.write(Form::Plain)]).await.expect("created");
-    assert_eq!((made.name.as_str(), made.partitions), ("shop/seen", 2));
+    let created: v1::Topic = client.call("createTopic", vec![topic.write(Form::Plain)]).await.expect("created");
+    assert_eq!((created.name.as_str(), created.partitions), ("shop/seen", 2));
     let observe = |offsets, events_max| {
         let observe =
             ObserveRequest { topic: "shop/seen".into(), offsets, events_max, wait_ms: 20_000, ..Default::default() };
         vec![observe.write(Form::Plain)]
     };
     let begin = ObserveRequest { topic: "shop/seen".into(), wait_ms: 1, ..ObserveRequest::default() };
-    let mut seen: Observed = client.call("observe", vec![begin.write(Form::Plain)]).await.expect("observed");
-    assert_eq!((seen.events.len(), seen.offsets.len()), (0, 2), "nothing yet, and where that is");
+    let mut observed: Observed = client.call("observe", vec![begin.write(Form::Plain)]).await.expect("observed");
+    assert_eq!((observed.events.len(), observed.offsets.len()), (0, 2), "no events, but a position for each partition");
     let events: Vec<Event> = (0..10).map(|number: u32| Event { key: number.to_string().into(), ..event("") }).collect();
     let publish = v1::PublishRequest { topic: "shop/seen".into(), events, ..v1::PublishRequest::default() };
     let published: Vec<PublishResult> =
         client.call("publishMany", vec![publish.write(Form::Plain)]).await.expect("published");
     assert!(published.iter().all(|result| result.receipt.is_some()), "{published:?}");
-    let mut places = std::collections::BTreeSet::new();
-    while places.len() < 10 {
-        // Every second answer is another connection's.
-        if places.len() % 2 == 0 {
-            client = world.connect();
+    let mut positions = std::collections::BTreeSet::new();
+    while positions.len() < 10 {
+        // Switch connections between some of the calls.
+        if positions.len() % 2 == 0 {
+            client = fixture.connect();
         }
-        seen = client.call("observe", observe(seen.offsets, 3)).await.expect("observed");
-        assert!((1..=3).contains(&seen.events.len()));
-        for delivery in &seen.events {
-            assert!(places.insert((delivery.partition, delivery.offset)), "twice: {delivery:?}");
+        observed = client.call("observe", observe(observed.offsets, 3)).await.expect("observed");
+        assert!((1..=3).contains(&observed.events.len()));
+        for delivery in &observed.events {
+            assert!(positions.insert((delivery.partition, delivery.offset)), "twice: {delivery:?}");
         }
     }
-    world.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn what_fails_is_the_declared_exception() {
-    let world = World::start().await;
-    world.node.topic(1).await;
-    let mut client = world.connect();
+async fn failures_are_the_declared_exception() {
+    let fixture = World::start().await;
+    fixture.node.topic(1).await;
+    let mut client = fixture.connect();
     let code = |failed: Result<(), Error>| {
         let error = failed.expect_err("it fails");
         (error.code(), error.retry(), error.message)
@@ -432,7 +432,7 @@ async fn what_fails_is_the_declared_exception() {
     let expired = client.call::<u32>("renewInstance", vec![7u64.write(Form::Plain)]).await;
     assert_eq!(code(expired.map(drop)).0, ErrorCode::NotFound);
 
-    // The connection has lived through all of it.
+    // The connection has survived all these errors.
     let cart = Instance { service_name: "thrift:Cart".into(), address: "h:1".into(), ..Instance::default() };
     let cart = client.call::<v1::RegisterInstanceResponse>("registerInstance", vec![cart.write(Form::Plain)]).await;
     assert_eq!(cart.map(|it| (it.instance, it.healthy)), Ok((7, true)));
@@ -447,22 +447,22 @@ async fn what_fails_is_the_declared_exception() {
     assert_eq!((described.groups, described.partitions.len()), (vec!["g".to_owned()], 1));
     let status: v1::ClusterStatus = client.call("getStatus", vec![]).await.expect("a status");
     assert_eq!((status.node.as_str(), status.topics), ("n1", 1));
-    world.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn grpc_services_are_called_by_name() {
-    let world = World::start().await;
-    let mut user = world.connect();
+    let fixture = World::start().await;
+    let mut user = fixture.connect();
     let mut call = async |method: &str, timeout_ms: u32| -> Result<CallResult, Error> {
         user.call("callMethod", vec![text(method), text("{}"), timeout_ms.write(Form::Plain)]).await
     };
-    for (method, timeout_ms, asked) in [
+    for (method, timeout_ms, expected) in [
         ("shop.Cart/Get", 0, "/v1/call/shop.Cart/Get?namespace=default {}"),
         ("eu/shop.Cart/Get", 250, "/v1/call/shop.Cart/Get?namespace=eu&timeout=250ms {}"),
     ] {
-        let answered = call(method, timeout_ms).await.expect("an answer");
-        assert_eq!((&*answered.status, &*answered.json), ("OK", asked));
+        let result = call(method, timeout_ms).await.expect("a response");
+        assert_eq!((&*result.status, &*result.json), ("OK", expected));
     }
     let lost = call("shop.Cart/Lost", 0).await.expect("the service's own status");
     assert_eq!((&*lost.status, &*lost.detail), ("NOT_FOUND", "no such cart"));
@@ -470,5 +470,5 @@ async fn grpc_services_are_called_by_name() {
     for wrong in ["Get", "thrift:Cart/get", "shop.Cart/Get?namespace=other", "a/b/c/Get"] {
         assert_eq!(call(wrong, 0).await.err().map(|it| it.code()), Some(ErrorCode::InvalidArgument), "{wrong}");
     }
-    world.node.stop().await;
+    fixture.node.stop().await;
 }

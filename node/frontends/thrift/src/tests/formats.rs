@@ -7,7 +7,7 @@ use weft_thrift_wire::{Headers, Opening, detect};
 
 use super::*;
 
-/// What a test server accepts.
+/// A test server, described by the formats that it accepts.
 #[derive(Clone, Copy)]
 struct Server {
     transports: &'static [Transport],

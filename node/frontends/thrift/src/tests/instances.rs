@@ -1,4 +1,4 @@
-//! The ways to instances, in virtual time.
+//! Tests of connections to instances, in virtual time.
 
 use tokio::time::{Instant, sleep};
 use weft_mesh::testing::address;
@@ -30,7 +30,7 @@ async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
         assert_eq!(client.ask("echo", TEA).await, Ok(()));
     }
     assert!(other.lock().len() == 12 && died.elapsed() < Duration::from_millis(100), "{:?}", died.elapsed());
-    assert_eq!(node.failed.lock().len(), 1, "it is tried once, and has its check at once");
+    assert_eq!(node.failed.lock().len(), 1, "the dead instance is tried once and reported at once");
 }
 
 #[tokio::test(start_paused = true)]
@@ -43,7 +43,7 @@ async fn connections_that_have_gone_silent_cost_one_call() {
     futures::future::join_all(clients.iter_mut().map(|client| client.ask("echo", TEA))).await;
     assert_eq!(node.calls.metrics().connects.get(), 3);
     relay.send_replace(());
-    assert!(clients[0].ask("echo", TEA).await.is_err_and(|told| told.starts_with("DEADLINE: ")));
+    assert!(clients[0].ask("echo", TEA).await.is_err_and(|error| error.starts_with("DEADLINE: ")));
     assert_eq!(clients[0].ask("echo", TEA).await, Ok(()));
 }
 
@@ -78,7 +78,7 @@ async fn calls_with_the_same_key_in_theader_go_to_the_same_instance() {
             assert_eq!(client.outcome().await, Ok(()));
         }
         let counts = called.each_ref().map(|called| std::mem::take(&mut *called.lock()).len());
-        chosen.insert(counts.iter().position(|count| *count == 5).expect("one has all of them"));
+        chosen.insert(counts.iter().position(|count| *count == 5).expect("one instance received all calls with the key"));
     }
     assert!(chosen.len() > 1);
 }
@@ -88,14 +88,14 @@ async fn an_instance_is_called_within_tls_if_its_certificate_is_good() {
     let (net, node) = home(&[]).await;
     let host: Arc<dyn Host> = net.clone();
     let [ca, other] = ["ca", "other"].map(|name| Authority::create(&*host, name).expect("a CA"));
-    let mut taken = net.take(80);
+    let mut incoming = net.take(80);
     let acceptor = acceptor(&ca, host.clone(), "echo.example");
     let called = serve(&net, 90, Transport::Framed);
     tokio::spawn(async move {
-        while let Some(io) = taken.recv().await {
+        while let Some(io) = incoming.recv().await {
             let Ok(mut io) = acceptor.accept(io).await else { continue };
-            let mut behind = host.connect(address(90)).await.expect("it is served").io;
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut io, &mut behind).await });
+            let mut upstream = host.connect(address(90)).await.expect("it is served").io;
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut io, &mut upstream).await });
         }
     });
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
@@ -106,8 +106,8 @@ async fn an_instance_is_called_within_tls_if_its_certificate_is_good() {
         instances(&node, &[InstanceRecord { tls: true, tls_ca_pem, tls_name, ..record(1, node.id(), 80) }]);
         match client.ask("echo", TEA).await {
             Ok(()) => assert!(is_good, "{name}"),
-            Err(told) => {
-                assert!(!is_good && told.starts_with("UNREACHABLE: ") && told.contains("certificate"), "{told}")
+            Err(error) => {
+                assert!(!is_good && error.starts_with("UNREACHABLE: ") && error.contains("certificate"), "{error}")
             }
         }
     }

@@ -30,7 +30,7 @@ async fn a_connection_without_calls_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
+async fn closes_connection_that_does_not_read_its_response() {
     let (_node, frontend) = echoing(ThriftConfig { write_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
     let mut client = Client::connect(&frontend, Transport::Framed);
     client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(1 << 20)))).await;
@@ -43,7 +43,7 @@ async fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_for_which_there_is_no_memory_ends_its_connection_alone() {
+async fn message_over_memory_budget_closes_only_its_connection() {
     let (_node, frontend) = echoing(ThriftConfig { memory_max: ByteSize::mib(4), ..ThriftConfig::default() }).await;
     let [mut greedy, mut other] = [(); 2].map(|()| Client::connect(&frontend, Transport::Framed));
     greedy.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(5 << 20)))).await;
@@ -65,19 +65,19 @@ async fn one_connection_too_many_waits_until_another_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_too_large_is_refused_between_the_others_of_http() {
+async fn oversized_http_request_leaves_connection_open() {
     let (_node, frontend) =
         echoing(ThriftConfig { message_bytes_max: ByteSize::kib(100), ..ThriftConfig::default() }).await;
     let mut client = Client::connect(&frontend, Transport::Http);
     let request = |bytes| Http::request("h", "/Echo", &call(Protocol::Binary, "echo", 1, &string(bytes)));
     client.send(&request(200 << 10)).await;
-    let refused = client.outcome().await.expect_err("an exception");
-    assert!(refused.starts_with("TOO_LARGE: ") && refused.contains("thrift.message_bytes_max"), "{refused}");
+    let error = client.outcome().await.expect_err("an exception");
+    assert!(error.starts_with("TOO_LARGE: ") && error.contains("thrift.message_bytes_max"), "{error}");
     client.send(&request(10)).await;
     assert_eq!(client.outcome().await, Ok(()));
-    // Nothing has come that says whom to answer.
+    // A chunk over the limit arrives before any message head, so the error can only be an HTTP status.
     client.send(b"POST /Echo HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nfffff\r\n").await;
-    let envelope = client.next().await.expect("an answer").envelope;
+    let envelope = client.next().await.expect("a response").envelope;
     assert!(matches!(envelope, Envelope::Http(Http { status: 413, keep_alive: false, .. })), "{envelope:?}");
 }
 
@@ -88,14 +88,14 @@ async fn a_body_that_is_far_too_large_or_not_sent_yet_is_not_waited_for() {
     for (length, more) in [(200 << 10, "Expect: 100-continue\r\n"), (1 << 31, ""), (u64::MAX, "")] {
         let mut client = Client::connect(&frontend, Transport::Http);
         client.send(format!("POST /Echo HTTP/1.1\r\nContent-Length: {length}\r\n{more}\r\n").as_bytes()).await;
-        let envelope = client.next().await.expect("an answer").envelope;
+        let envelope = client.next().await.expect("a response").envelope;
         assert!(matches!(envelope, Envelope::Http(Http { status: 413, keep_alive: false, .. })), "{envelope:?}");
         assert_eq!(client.next().await, None);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_limit_of_messages_holds_towards_instances() {
+async fn message_limit_applies_to_instance_connections() {
     let (net, node) = home(&[]).await;
     let frontend = frontend(&node, ThriftConfig { message_bytes_max: ByteSize::mib(32), ..ThriftConfig::default() });
     let mut client = Client::connect(&frontend, Transport::Framed);
@@ -104,8 +104,8 @@ async fn the_limit_of_messages_holds_towards_instances() {
         let thrift = speaks(ThriftTransport::Framed, protocol);
         instances(&node, &[InstanceRecord { thrift, ..record(1, node.id(), 80) }]);
         assert_eq!(client.ask("echo", &string(THRIFT_BYTES_MAX - 100)).await, Ok(()), "{protocol:?}");
-        let refused = client.ask("echo", &string(THRIFT_BYTES_MAX + 1)).await.expect_err("too large");
-        assert!(refused.starts_with(code) && refused.contains("thrift.message_bytes_max"), "{refused}");
+        let error = client.ask("echo", &string(THRIFT_BYTES_MAX + 1)).await.expect_err("too large");
+        assert!(error.starts_with(code) && error.contains("thrift.message_bytes_max"), "{error}");
     }
     assert_eq!(*node.failed.lock(), [], "the instance is not to blame");
 }
@@ -122,7 +122,7 @@ async fn a_call_has_its_clients_deadline_or_its_services_or_the_listeners() {
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         let began = Instant::now();
         client.send(&envelope.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
-        assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));
+        assert!(client.outcome().await.is_err_and(|message| message.starts_with("DEADLINE: ")));
         assert_eq!(began.elapsed().as_secs(), seconds);
     }
 }
@@ -140,5 +140,5 @@ async fn a_listener_that_stops_waits_for_its_calls() {
     stop.cancel();
     assert_eq!(frontend.finished(began + SECOND).await, 1);
     assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
-    assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));
+    assert!(client.outcome().await.is_err_and(|message| message.starts_with("DEADLINE: ")));
 }
