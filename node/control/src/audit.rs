@@ -16,10 +16,10 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, PublishRequest, Retry, publis
 
 use crate::metadata::MetadataStore;
 
-/// Events that are published together.
+/// Maximum number of events in one publish.
 const EVENTS_MAX: usize = 100;
-/// Before what could not be published is tried again.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Delay before a failed publish is retried.
+const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_secs(1);
 
 /// Publishes audit records as events.
 pub struct AuditPublisher {
@@ -56,13 +56,13 @@ impl AuditPublisher {
     ///
     /// Transient failures are retried, and new records are dropped once the queue is full. Permanently rejected records are
     /// dropped, so that they do not block the others.
-    pub async fn run(self, mut notes: Receiver<AuditRecord>) {
-        while let Some(first) = notes.recv().await {
+    pub async fn run(self, mut records: Receiver<AuditRecord>) {
+        while let Some(first) = records.recv().await {
             let mut events = vec![self.event(&first)];
             while events.len() < EVENTS_MAX
-                && let Ok(note) = notes.try_recv()
+                && let Ok(record) = records.try_recv()
             {
-                events.push(self.event(&note));
+                events.push(self.event(&record));
             }
             while !events.is_empty() {
                 match self.publish(&mut events).await {
@@ -81,7 +81,7 @@ impl AuditPublisher {
         }
     }
 
-    fn lose(&self, events: usize, failure: &Error) {
+    fn lose/*=>drop_events*/(&self, events: usize, failure: &Error) {
         self.refused.inc_by(events as u64);
         tracing::warn!(
             why = failure.message,
@@ -91,33 +91,33 @@ impl AuditPublisher {
         );
     }
 
-    fn event(&self, note: &AuditRecord) -> Event {
-        let kind = if note.is_refusal { "weft.audit.refusal" } else { "weft.audit.change" };
+    fn event(&self, record: &AuditRecord) -> Event {
+        let kind = if record.is_refusal { "weft.audit.refusal" } else { "weft.audit.change" };
         Event {
-            key: note.who.clone().into(),
-            data: serde_json::to_vec(note).expect("texts alone are JSON").into(),
+            key: record.who.clone().into(),
+            data: serde_json::to_vec(record).expect("an audit record always serializes").into(),
             r#type: kind.into(),
             source: self.caller.principal.to_string(),
             datacontenttype: "application/json".into(),
-            time_ms: note.at.0,
+            time_ms: record.at.0,
             ..Event::default()
         }
     }
 
-    /// Publishes events, and leaves those that are to be tried again.
+    /// Publishes `events`, and leaves in it only the events that must be retried.
     async fn publish(&self, events: &mut Vec<Event>) -> Result<(), Error> {
         let topic = self.topic.clone();
         let ack = Ack::Committed.into();
         let request = PublishRequest { topic, ack, events: events.clone(), ..PublishRequest::default() };
-        let answered = match self.sessions.publish(self.caller.clone(), request, None).await {
+        let response = match self.sessions.publish(self.caller.clone(), request, None).await {
             Err(refusal) if refusal.code() == ErrorCode::UnknownTopic => return self.create().await,
-            answered => answered?,
+            response => response?,
         };
         let mut failed = Vec::new();
         let mut last = None;
-        for (event, answer) in std::mem::take(events).into_iter().zip(answered.results) {
+        for (event, answer) in std::mem::take(events).into_iter().zip(response.results) {
             match answer.result {
-                // A topic of somebody's own may have a schema, or take only small events: those are lost for it.
+                // A user-created audit topic may have a schema or a low size limit. Events that it rejects are dropped.
                 Some(publish_result::Result::Error(error)) if is_final(&error) => self.lose(1, &error),
                 Some(publish_result::Result::Error(error)) => {
                     failed.push(event);
@@ -137,14 +137,14 @@ impl AuditPublisher {
         let event_bytes_max = EVENT_BYTES_MAX;
         let create = CreateTopic { name, event_bytes_max, partitions: 1, beyond_quota: true, ..CreateTopic::default() };
         match self.store.change(&self.caller, Command::CreateTopic(create)).await {
-            // Another node was faster.
+            // Another node created the topic first.
             Err(refusal) if refusal.code() == ErrorCode::TopicExists => Ok(()),
             made => made.map(drop),
         }
     }
 }
 
-/// Whether to try again is of no use. A topic that was deleted is made anew.
+/// Whether a retry is pointless. `UNKNOWN_TOPIC` is retried, because a deleted audit topic is created again.
 fn is_final(failure: &Error) -> bool {
     failure.retry() == Retry::Never && failure.code() != ErrorCode::UnknownTopic
 }
@@ -165,7 +165,7 @@ mod tests {
     use weft_broker::forward::testing::{TestNode, node};
     use weft_broker::sessions::{EventsConfig, ReplyInboxes};
 
-    /// Publishes two notes to a topic; how many of them are there, and how many were refused.
+    /// Publishes two audit records to `topic`. Returns the numbers of published and of rejected events.
     async fn published(node: &TestNode, topic: &str) -> (u64, u64) {
         let registry = node.registry.clone();
         let host = node.host.clone();
@@ -191,9 +191,9 @@ mod tests {
             published: published.clone(),
             refused: refused.clone(),
         };
-        let (notes, taken) = mpsc::channel(2);
+        let (records, receiver) = mpsc::channel(2);
         for who in ["alice", "bob"] {
-            let note = AuditRecord {
+            let record = AuditRecord {
                 at: Millis(1),
                 is_refusal: true,
                 who: who.to_owned(),
@@ -203,15 +203,15 @@ mod tests {
                 outcome: "PERMISSION_DENIED",
                 why: String::new(),
             };
-            notes.try_send(note).expect("there is room for two");
+            records.try_send(record).expect("the channel holds two records");
         }
-        drop(notes);
-        tokio::time::timeout(Duration::from_secs(20), publisher.run(taken)).await.expect("it does not try for ever");
+        drop(records);
+        tokio::time::timeout(Duration::from_secs(20), publisher.run(receiver)).await.expect("the publisher does not retry forever");
         (published.get(), refused.get())
     }
 
     #[tokio::test]
-    async fn the_audit_has_its_topic_beyond_the_quota_and_does_not_wait_for_what_is_refused_for_good() {
+    async fn creates_topic_beyond_quota_and_drops_permanently_rejected_events() {
         let node = node(&MemoryDisk::default()).await;
         node.topic(1).await;
         node.propose(Command::SetQuota(SetQuota { quota: Some(Quota { topics_max: 1, ..Quota::default() }) })).await;

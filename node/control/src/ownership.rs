@@ -127,7 +127,7 @@ impl OwnershipDriver {
         }
     }
 
-    /// Tells the registry which slots this node has stopped using.
+    /// Reports the slots that this node has stopped using to the registry.
     async fn release_slots(self) {
         let mut changes = self.slots.changes();
         loop {

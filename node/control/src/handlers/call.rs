@@ -52,16 +52,16 @@ pub struct InvokeError {
 pub type HandlerInvoker = Arc<dyn Fn(Invocation) -> BoxFuture<'static, Result<Bytes, InvokeError>> + Send + Sync>;
 
 /// Returns an invoker for gRPC, Thrift and webhook handlers. A call uses the trace and the key of its first event.
-pub fn through(
+pub fn through/*=>mesh_invoker*/(
     calls: CallProxy<Http2Pool>,
-    of_thrift: CallProxy<ThriftPool>,
+    thrift_calls: CallProxy<ThriftPool>,
     webhooks: WebhookClient,
     caller: Caller,
     tracer: Tracer,
 ) -> HandlerInvoker {
     Arc::new(move |invocation| {
         let calls = calls.clone();
-        let of_thrift = of_thrift.clone();
+        let thrift_calls = thrift_calls.clone();
         let caller = caller.clone();
         let webhooks = webhooks.clone();
         let tracer = tracer.clone();
@@ -74,14 +74,14 @@ pub fn through(
                 return Ok(response.encode_to_vec().into());
             }
             if let Some(plain) = invocation.handler.service.strip_prefix(THRIFT).map(str::to_owned) {
-                let response = thrift::handle(&of_thrift, caller, invocation, &plain).await?;
+                let response = thrift::handle(&thrift_calls, caller, invocation, &plain).await?;
                 return Ok(response.encode_to_vec().into());
             }
             let Invocation { namespace, handler, request, deadline, .. } = invocation;
             let namespace = &namespace;
             let service = &handler.service;
             let method = &handler.method;
-            // Whether an event is tried again is for its group to say.
+            // The group's settings decide on retries, so the mesh must not repeat a call that may have run.
             let call = CallSpec {
                 caller,
                 client: "",
@@ -94,29 +94,30 @@ pub fn through(
                 key,
                 hops: 0,
             };
-            let answer = calls.unary(&call, &format!("/{SERVICE}/{method}"), &request).await;
-            answer.map_err(|unanswered| unheard(unanswered, service, method))
+            let response = calls.unary(&call, &format!("/{SERVICE}/{method}"), &request).await;
+            response.map_err(|error| unheard(error, service, method))
         })
     })
 }
 
-/// The trace of the first event, and the key of a call with it.
-fn of_first(request: &PushRequest) -> (Trace, Option<u64>) {
+/// Returns the trace context and the routing key of the request's first event.
+fn of_first/*=>first_trace_and_key*/(request: &PushRequest) -> (Trace, Option<u64>) {
     let first = request.events.first().map(|pushed| decoded(&pushed.event)).unwrap_or_default();
     (trace_of(&first), key_of(&first))
 }
 
-/// An event, as far as it can be read.
+/// Decodes an event, or returns an empty one if it is malformed.
 pub(super) fn decoded(event: &Bytes) -> Event {
     Event::decode(event.clone()).unwrap_or_default()
 }
 
-/// The key of a call with an event: where a service is balanced by keys, it goes where calls with the event's key go.
+/// Returns an event's routing key. For a service with keyed balancing, the event goes to the same instance as calls
+/// with its key.
 pub(super) fn key_of(event: &Event) -> Option<u64> {
     (!event.key.is_empty()).then(|| route::key_hash(&event.key))
 }
 
-/// What is seen of the events in their trace, while they are with their handler.
+/// Starts the span that covers a handler's processing of the events.
 fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<TraceSpan> {
     let PushRequest { topic, group, events, .. } = &invocation.request;
     let span = tracer.follow(trace, SpanKind::Consumer, || format!("process {topic}"))?;
@@ -125,32 +126,32 @@ fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<Trace
     Some(span.with("messaging.batch.message_count", events.len().to_string()))
 }
 
-fn unheard(unanswered: UnaryError, service: &str, method: &str) -> InvokeError {
-    let said = |status: Status| {
+fn unheard/*=>from_unary_error*/(error: UnaryError, service: &str, method: &str) -> InvokeError {
+    let describe = |status: Status| {
         let code = status.code();
         let message = status.message();
         format!("{service} responded to {SERVICE}/{method} with {code:?}: {message}")
     };
-    match unanswered {
-        // One that lacks the method has not looked at the events: they wait for an instance that has it.
-        UnaryError::Refused(status) => InvokeError { sent: status.code() != Code::Unimplemented, reason: said(status) },
+    match error {
+        // An instance that lacks the method has not processed the events, so they wait for one that has it.
+        UnaryError::Refused(status) => InvokeError { sent: status.code() != Code::Unimplemented, reason: describe(status) },
         UnaryError::Failed(failure) => lost(failure, service),
     }
 }
 
-/// What a call that has failed says of its events.
-pub(super) fn lost(failure: CallError, service: &str) -> InvokeError {
+/// Converts a failed call into an `InvokeError`, and decides whether it counts as a delivery attempt.
+pub(super) fn lost/*=>from_call_error*/(failure: CallError, service: &str) -> InvokeError {
     match failure {
         CallError::Failed(failed) => {
-            // What was refused for anything else, as its size, would be refused again.
-            let later = [
+            // Other rejections, such as for size, would only repeat, so they count as an attempt.
+            let transient = [
                 ErrorCode::NoInstance,
                 ErrorCode::UnknownService,
                 ErrorCode::Unreachable,
                 ErrorCode::Overloaded,
                 ErrorCode::NotReady,
             ];
-            let sent = !(failed.not_sent && later.contains(&failed.error.code()));
+            let sent = !(failed.not_sent && transient.contains(&failed.error.code()));
             InvokeError { sent, reason: failed.error.message }
         }
         CallError::Reset(code) => {
@@ -160,10 +161,10 @@ pub(super) fn lost(failure: CallError, service: &str) -> InvokeError {
     }
 }
 
-/// Has a handler handle events. Returns what it says of each, its replies delivered.
+/// Calls a handler, delivers its replies to their requesters, and returns its response for each event.
 ///
 /// # Errors
-/// There is no answer, or none that can be read.
+/// The call failed, or its response is malformed.
 pub(super) async fn handle(
     spec: &Spec,
     events: &[Delivery],
@@ -175,13 +176,13 @@ pub(super) async fn handle(
     let request = request(spec, events);
     let namespace = spec.namespace.clone();
     let handler = spec.handler.clone();
-    let answer = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
-    let mut responses = read(spec, answer, events.len())?;
+    let encoded = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
+    let mut responses = read(spec, encoded, events.len())?;
     for (delivery, response) in events.iter().zip(&mut responses) {
         if let Some(result) = response.result.clone().filter(|_| response.verdict() == Verdict::Handled)
             && let Err(reason) = answered(spec, delivery, result, reply).await
         {
-            // It is handled once more, and its reply is tried again with it.
+            // Redeliver the event, so that its reply is produced and sent again.
             *response = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };
         }
     }
@@ -205,31 +206,33 @@ fn request(spec: &Spec, events: &[Delivery]) -> PushRequest {
     }
 }
 
-fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>, InvokeError> {
+fn read/*=>parse_responses*/(spec: &Spec, encoded: Bytes, events: usize) -> Result<Vec<HandleResponse>, InvokeError> {
     let responses = match spec.handler.method == HANDLE {
-        true => HandleResponse::decode(answer).map(|response| vec![response]),
-        false => HandleBatchResponse::decode(answer).map(|batch| batch.responses),
+        true => HandleResponse::decode(encoded).map(|response| vec![response]),
+        false => HandleBatchResponse::decode(encoded).map(|batch| batch.responses),
     };
     let HandlerRecord { service, method, .. } = &spec.handler;
-    let wrong =
+    let invalid =
         |what: String| InvokeError { sent: true, reason: format!("{service} responded to {method} with {what}") };
-    let responses = responses.map_err(|error| wrong(format!("a malformed message: {error}")))?;
+    let responses = responses.map_err(|error| invalid(format!("a malformed message: {error}")))?;
     if responses.len() != events {
-        return Err(wrong(format!("the wrong number of responses: {} instead of {events}", responses.len())));
+        return Err(invalid(format!("the wrong number of responses: {} instead of {events}", responses.len())));
     }
     let unclear = responses.iter().find(|response| response.verdict() == Verdict::Unspecified);
     match unclear {
-        Some(response) => Err(wrong(format!("verdict {}: use 1 to 4", response.verdict))),
+        Some(response) => Err(invalid(format!("verdict {}: use 1 to 4", response.verdict))),
         None => Ok(responses),
     }
 }
 
-/// Brings a result to whoever has asked for it, if anybody has.
-async fn answered(spec: &Spec, delivery: &Delivery, result: Event, reply: &ReplySender) -> Result<(), String> {
-    let asked =
+/// Sends a handler's result to the requester, if the event is a request. A requester that has stopped waiting is not an
+/// error.
+async fn answered/*=>send_reply*/(spec: &Spec, delivery: &Delivery, result: Event, reply: &ReplySender) -> Result<(), String> {
+    let request =
         Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
-    let Some(result) = weft_batch::reply_to(&asked, result) else { return Ok(()) };
-    // Not in the node's name, which may publish anywhere: whoever publishes an event says where its reply goes.
+    let Some(result) = weft_batch::reply_to(&request, result) else { return Ok(()) };
+    // Use the handler's identity, not the node's, which may publish anywhere: the event's publisher chooses the reply's
+    // destination.
     match reply(Caller::handler(&spec.namespace, &spec.topic_name), result).await {
         Err(error) if error.code() != ErrorCode::NotFound => {
             Err(format!("cannot deliver the reply: {}", error.message))
@@ -257,19 +260,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reply_is_made_in_the_name_of_the_handler() {
+    async fn sends_reply_with_handler_identity() {
         let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/bank/payments".to_owned())].into();
         let event = Event { headers, ..Event::default() }.encode_to_vec().into();
         let refuse: ReplySender = Arc::new(|caller, _| {
             let refusal = weft_api::error(ErrorCode::PermissionDenied, format!("not for {caller}"));
             Box::pin(std::future::ready(Err(refusal)))
         });
-        let said = answered(&spec(HANDLE), &Delivery { event, ..Delivery::default() }, Event::default(), &refuse).await;
-        assert_eq!(said, Err("cannot deliver the reply: not for handler:default/orders".to_owned()));
+        let result = answered(&spec(HANDLE), &Delivery { event, ..Delivery::default() }, Event::default(), &refuse).await;
+        assert_eq!(result, Err("cannot deliver the reply: not for handler:default/orders".to_owned()));
     }
 
     #[tokio::test]
-    async fn an_event_whose_reply_is_over_a_quota_comes_again() {
+    async fn redelivers_event_whose_reply_exceeds_quota() {
         let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/default/answers".to_owned())].into();
         let event = Event { headers, ..Event::default() }.encode_to_vec().into();
         let invoke: HandlerInvoker = Arc::new(|_| {
@@ -279,15 +282,15 @@ mod tests {
             Box::pin(std::future::ready(Ok(handled.encode_to_vec().into())))
         });
         let refuse: ReplySender =
-            Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "no room")))));
+            Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "over quota")))));
         let events = [Delivery { event, ..Delivery::default() }];
-        let said = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse, Arc::default())
+        let responses = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse, Arc::default())
             .await
-            .expect("it has answered");
-        assert_eq!((said[0].verdict(), &*said[0].reason), (Verdict::Retry, "cannot deliver the reply: no room"));
+            .expect("the handler responded");
+        assert_eq!((responses[0].verdict(), &*responses[0].reason), (Verdict::Retry, "cannot deliver the reply: over quota"));
     }
 
-    /// The messages that nodes write are those that handlers read.
+    /// The internal `PushRequest` must be wire-compatible with the public requests that handlers decode.
     #[test]
     fn events_are_pushed_as_they_are_stored() {
         let event = Event { key: "k".into(), time_ms: 5, ..Event::default() };
@@ -318,21 +321,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_said() {
-        let said = |verdict: i32| HandleResponse { verdict, ..HandleResponse::default() };
+    fn reports_invalid_handler_responses() {
+        let response = |verdict: i32| HandleResponse { verdict, ..HandleResponse::default() };
         let batch = |verdicts: &[i32]| -> Bytes {
-            HandleBatchResponse { responses: verdicts.iter().copied().map(said).collect() }.encode_to_vec().into()
+            HandleBatchResponse { responses: verdicts.iter().copied().map(response).collect() }.encode_to_vec().into()
         };
         let read = |method, answer, events| {
-            read(&spec(method), answer, events).map(|it| it.len()).map_err(|unheard| unheard.reason)
+            read(&spec(method), answer, events).map(|it| it.len()).map_err(|error| error.reason)
         };
         assert_eq!(read("HandleBatch", batch(&[1, 2, 3]), 3), Ok(3));
-        assert_eq!(read("Handle", said(4).encode_to_vec().into(), 1), Ok(1));
+        assert_eq!(read("Handle", response(4).encode_to_vec().into(), 1), Ok(1));
         for (method, answer, events, reason) in [
             ("HandleBatch", batch(&[1]), 2, "responses: 1 instead of 2"),
             ("HandleBatch", batch(&[1, 0]), 2, "verdict 0"),
             ("Handle", Bytes::new(), 1, "verdict 0"),
-            ("Handle", said(9).encode_to_vec().into(), 1, "verdict 9"),
+            ("Handle", response(9).encode_to_vec().into(), 1, "verdict 9"),
             ("Handle", Bytes::from_static(b"\xff"), 1, "a malformed message"),
         ] {
             let found = read(method, answer, events).expect_err(reason);
@@ -342,14 +345,14 @@ mod tests {
 
     #[test]
     fn events_wait_while_no_instance_has_the_method() {
-        let said = |code| unheard(UnaryError::Refused(Status::new(code, "no")), "shop.Billing", HANDLE);
-        let lacking = said(Code::Unimplemented);
+        let error_for = |code| unheard(UnaryError::Refused(Status::new(code, "no")), "shop.Billing", HANDLE);
+        let lacking = error_for(Code::Unimplemented);
         assert!(!lacking.sent && lacking.reason.contains("weft.v1.EventHandler/Handle"), "{lacking:?}");
-        assert!(said(Code::Internal).sent);
+        assert!(error_for(Code::Internal).sent);
     }
 
     #[test]
-    fn fuzz_answers_of_handlers() {
+    fn fuzz_handler_responses() {
         let one = HandleResponse { verdict: 3, reason: "r".into(), result: Some(Event::default()), delay_ms: 5 };
         let batch = HandleBatchResponse { responses: vec![one.clone(), one.clone()] };
         weft_fuzz::run(&[one.encode_to_vec(), batch.encode_to_vec()], |input| {

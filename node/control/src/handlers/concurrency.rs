@@ -15,8 +15,8 @@ use weft_cluster::registry::Webhook;
 
 use super::{HandlersConfig, Spec};
 
-/// Whoever is called.
-pub(super) struct Rooms {
+/// The concurrency limits of all webhook hosts and services that this node calls.
+pub(super) struct Rooms/*=>ConcurrencyLimiter*/ {
     max: Share,
     callees: Mutex<BTreeMap<String, Arc<Callee>>>,
 }
@@ -27,20 +27,20 @@ struct Share {
     bytes: u64,
 }
 
-/// A group on a shard, by the first of its partitions there.
-type Part = (GroupId, u32);
+/// Identifies a group on a shard, by the group and its first partition on that shard.
+type Part/*=>GroupShard*/ = (GroupId, u32);
 
-/// A host of webhooks, or a service.
+/// A webhook host or a service, with the calls in flight to it.
 pub(super) struct Callee {
-    /// What it, or each of its instances, may have.
+    /// The limit for the host, or for each instance of the service.
     max: Share,
-    /// What groups have under way there, for each of their shards that has something.
+    /// The calls and bytes in flight for each group and shard that has any.
     parts: Mutex<BTreeMap<Part, Share>>,
-    /// There is more room than before.
+    /// Notified when a call ends.
     freed: watch::Sender<()>,
 }
 
-/// Room that a call has.
+/// The capacity that one call holds. It is released on drop.
 pub(super) struct CallPermit {
     callee: Arc<Callee>,
     part: Part,
@@ -53,7 +53,7 @@ impl Rooms {
         Rooms { max, callees: Mutex::default() }
     }
 
-    /// Whom a group's handler is at.
+    /// Returns the callee of a group's handler.
     pub(super) fn callee(&self, spec: &Spec) -> Arc<Callee> {
         let service = &spec.handler.service;
         let name = match Webhook::read(service) {
@@ -64,7 +64,7 @@ impl Rooms {
         if let Some(callee) = callees.get(&name) {
             return callee.clone();
         }
-        // Who calls it, or waits to, holds it.
+        // Drop the callees that no push task or call references.
         callees.retain(|_, callee| Arc::strong_count(callee) > 1);
         let callee = Arc::new(Callee { max: self.max, parts: Mutex::default(), freed: watch::Sender::new(()) });
         callees.insert(name, callee.clone());
@@ -73,8 +73,9 @@ impl Rooms {
 }
 
 impl Callee {
-    /// Room for one more call, if there is some for it. `instances`: so many may be called.
-    pub(super) fn take(self: &Arc<Self>, spec: &Spec, instances: usize) -> Option<CallPermit> {
+    /// Returns a permit for one more call, or `None` if the group or shard has used its share. The limit scales with
+    /// `instances`.
+    pub(super) fn take/*=>try_acquire*/(self: &Arc<Self>, spec: &Spec, instances: usize) -> Option<CallPermit> {
         let mut parts = self.parts.lock();
         let instances = u32::try_from(instances).unwrap_or(u32::MAX).max(1);
         let all = Share {
@@ -87,7 +88,8 @@ impl Callee {
         });
         let part = (spec.group, spec.partitions.first().copied().unwrap_or_default());
         let has = parts.get(&part).copied().unwrap_or_default();
-        // What it has here counts twice: once as the group's, and once beside what the group may still have.
+        // This shard's usage counts twice: once in the group's total, and once against the capacity that is left for
+        // the group.
         let counted = parts.range(of_group(spec.group)).fold(has, |all, (_, has)| Share {
             calls: all.calls.saturating_add(has.calls),
             bytes: all.bytes.saturating_add(has.bytes),
@@ -99,12 +101,12 @@ impl Callee {
         Some(CallPermit { callee: self.clone(), part, bytes: 0 })
     }
 
-    /// Whether a group has calls under way there.
+    /// Whether a group has calls in flight to this callee.
     pub(super) fn serves(&self, group: GroupId) -> bool {
         self.parts.lock().range(of_group(group)).next().is_some()
     }
 
-    /// Changes when there is more room.
+    /// Returns a receiver that is notified when capacity is freed.
     pub(super) fn freed(&self) -> watch::Receiver<()> {
         self.freed.subscribe()
     }
@@ -115,7 +117,8 @@ fn of_group(group: GroupId) -> RangeInclusive<Part> {
 }
 
 impl CallPermit {
-    /// So many bytes go with the call. They may be more than there is room for: an event may be larger than all of it.
+    /// Adds `bytes` to the call's usage. This may exceed the limit, because a single event can be larger than the whole
+    /// limit.
     pub(super) fn hold(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if let Some(has) = self.callee.parts.lock().get_mut(&self.part) {
@@ -156,35 +159,35 @@ mod tests {
         }
     }
 
-    /// A handler with so much room, and what a group takes of it on the shard of a partition.
+    /// Returns a callee with the given limit, and a function that acquires a permit for (group, partition, instances).
     fn callee(calls_max: u32) -> (Arc<Callee>, impl Fn(u32, u32, usize) -> Option<CallPermit>) {
-        let rooms = Rooms::new(&HandlersConfig { calls_max, ..HandlersConfig::default() });
-        let callee = rooms.callee(&spec("thrift:Billing"));
-        let taken = callee.clone();
+        let limiter = Rooms::new(&HandlersConfig { calls_max, ..HandlersConfig::default() });
+        let callee = limiter.callee(&spec("thrift:Billing"));
+        let shared = callee.clone();
         let take = move |group, partition, instances| {
             let spec = Spec { group: GroupId(group), partitions: vec![partition], ..spec("thrift:Billing") };
-            taken.take(&spec, instances)
+            shared.take(&spec, instances)
         };
         (callee, take)
     }
 
     #[test]
-    fn no_group_has_all_of_a_handler() {
+    fn no_group_takes_all_capacity() {
         let (callee, take) = callee(4);
         let mut freed = callee.freed();
         let mut held = Vec::new();
         for (group, count) in [(1, 2), (2, 1), (3, 1)] {
-            held.extend((0..count).map(|_| take(group, 0, 1).expect("there is room")));
+            held.extend((0..count).map(|_| take(group, 0, 1).expect("capacity is free")));
             assert!(take(group, 0, 1).is_none(), "group {group} has its share");
         }
         assert!(take(4, 0, 1).is_none() && callee.serves(GroupId(3)) && !callee.serves(GroupId(4)));
-        assert!(take(4, 0, 2).is_some(), "each instance has as much");
+        assert!(take(4, 0, 2).is_some(), "the limit is per instance");
         freed.mark_unchanged();
         drop(held);
-        assert!(freed.has_changed().expect("it is there") && callee.parts.lock().is_empty());
+        assert!(freed.has_changed().expect("the callee is alive") && callee.parts.lock().is_empty());
 
-        // One event may be larger than all that there is.
-        let mut large = take(1, 0, 1).expect("there is room");
+        // One event may be larger than the whole byte limit.
+        let mut large = take(1, 0, 1).expect("capacity is free");
         large.hold(usize::MAX / 2);
         assert!([1, 2].iter().all(|group| take(*group, 0, 1).is_none()), "no bytes are left");
         drop(large);
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn no_shard_has_all_that_its_group_may_have() {
+    fn no_shard_takes_its_groups_whole_share() {
         let (_, take) = callee(128);
         let mut held = Vec::new();
         let mut fill = |group, partition| {
@@ -203,13 +206,13 @@ mod tests {
         let shards: Vec<usize> = (0..4).map(|partition| fill(1, partition)).collect();
         assert_eq!(shards[0], 43);
         assert!(shards.iter().all(|calls| *calls > 0) && shards.iter().sum::<usize>() <= 64, "{shards:?}");
-        assert!(fill(2, 0) > 0, "and half is for other groups");
+        assert!(fill(2, 0) > 0, "half is left for other groups");
     }
 
     #[test]
-    fn webhooks_share_what_their_host_has() {
-        let rooms = Rooms::new(&HandlersConfig::default());
-        let callee = |service: &str| rooms.callee(&spec(service));
+    fn webhooks_on_one_host_share_a_limit() {
+        let limiter = Rooms::new(&HandlersConfig::default());
+        let callee = |service: &str| limiter.callee(&spec(service));
         let one = callee("https://shop.example/events?key=1");
         assert!(Arc::ptr_eq(&one, &callee("https://shop.example:443/other")));
         assert!(!Arc::ptr_eq(&one, &callee("http://shop.example/events")));

@@ -8,8 +8,8 @@ use weft_proto::v1::HandlerState;
 
 use super::{Shared, Spec};
 
-/// The state of one group on one shard.
-pub(super) struct Health {
+/// The status of one group's handler on one shard.
+pub(super) struct Health/*=>HandlerHealth*/ {
     spec: Arc<Spec>,
     stat: Mutex<HandlerStat>,
 }
@@ -19,7 +19,7 @@ impl Health {
         Health { spec, stat: Mutex::default() }
     }
 
-    /// Notes a state, with the reason for a person.
+    /// Sets the state, and a description of the problem for operators.
     pub(super) fn set(&self, shared: &Shared, state: HandlerState, problem: String) {
         let mut stat = self.stat.lock();
         if stat.state() != state {
@@ -33,7 +33,7 @@ impl Health {
         stat.problem = problem;
     }
 
-    /// There is an instance to call; whether it is of use will be seen.
+    /// Records that there is an instance to call. A failing handler stays failing until a call succeeds.
     pub(super) fn callable(&self, shared: &Shared) {
         if self.stat.lock().state() != HandlerState::Failing {
             self.set(shared, HandlerState::Ready, String::new());
@@ -45,7 +45,7 @@ impl Health {
     }
 }
 
-/// The worse of two that were told of one group.
+/// Returns the worse of two statuses of one group.
 pub(super) fn worse(one: HandlerStat, other: HandlerStat) -> HandlerStat {
     if other.state > one.state { other } else { one }
 }

@@ -8,25 +8,25 @@ use prometheus_client::registry::Registry;
 pub struct HandlerMetrics {
     /// Calls made.
     pub(super) calls: Counter,
-    /// Of these, those under way.
+    /// Calls in flight.
     pub(super) calls_open: Gauge,
-    /// Those without an answer that can be read.
+    /// Calls that failed or returned an invalid response.
     pub(super) failures: Counter,
-    /// Times that a group's events began to wait for room at their handler.
+    /// Times that a group began to wait for capacity at its handler.
     pub(super) full: Counter,
     /// Pauses that webhooks have requested.
     pub(super) pauses: Counter,
     /// Events handled.
     pub(super) handled: Counter,
-    /// Events to be tried again, or given up.
+    /// Events nacked for a retry or dead-lettered.
     pub(super) refused: Counter,
-    /// Events accepted whose handler has not said yet what became of them.
+    /// Accepted events that their handler has not finished yet.
     pub(super) accepted: Gauge,
-    /// Bytes of events that are with handlers, or wait here for them.
+    /// Bytes of events in handler calls or queued for them.
     pub(super) bytes: Gauge,
-    /// Groups that are served, once for each shard.
+    /// Groups that this node pushes, counted once per shard.
     pub(super) running: Gauge,
-    /// Of these, those without an instance to call.
+    /// Running groups that have no instance to call.
     pub(super) waiting: Gauge,
 }
 

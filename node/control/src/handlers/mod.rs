@@ -54,16 +54,17 @@ use push::{Finish, Push};
 use token::Token;
 use validation::Consents;
 
-/// Bytes of events that may be with handlers, or on their way to them, over all groups; each has its share, within bounds.
+/// Total bytes of events that may be in handler calls or queued for them. Each group on each shard gets an equal share,
+/// clamped to the two limits below.
 const BYTES_MAX: i64 = 128 << 20;
 const GROUP_BYTES_MIN: i64 = 64 << 10;
 const GROUP_BYTES_MAX: i64 = 2 << 20;
-/// Clients that may wait to say what became of an accepted event, at each group.
+/// Capacity of the queue of `FinishEvent` requests, per group and shard.
 const FINISHES_MAX: usize = 256;
-/// How long such a client is kept waiting.
+/// Timeout for a `FinishEvent` request.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 const FINISH_PAUSE: Duration = Duration::from_millis(50);
-/// How long another node may take to say how its handlers do.
+/// Timeout for querying another node for its handlers' status.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a handler's result to the requester.
@@ -81,47 +82,47 @@ pub struct HandlerParts {
     /// Calls handlers.
     pub invoke: HandlerInvoker,
     /// Validates webhooks before they receive events.
-    pub ask: WebhookValidator,
+    pub ask/*=>validator*/: WebhookValidator,
     /// Sends replies to requesters.
     pub reply: ReplySender,
     /// The `[handlers]` settings.
     pub config: HandlersConfig,
 }
 
-struct Shared {
+struct Shared/*=>DispatcherState*/ {
     host: Arc<dyn Host>,
     shards: ShardManager,
     view: watch::Receiver<Arc<ClusterView>>,
     invoke: HandlerInvoker,
-    consents: Consents,
+    consents/*=>validations*/: Consents,
     pauses: Arc<WebhookPauses>,
-    rooms: Rooms,
+    rooms/*=>limiter*/: Rooms,
     reply: ReplySender,
-    /// This node, as the consumer.
+    /// This node's identity as the consumer.
     caller: Caller,
-    /// Groups that are pushed here, once for each shard.
+    /// The number of groups that this node pushes, counted once per shard.
     groups: AtomicUsize,
     metrics: HandlerMetrics,
 }
 
 impl Shared {
-    /// Bytes that one group on one shard may have here.
-    fn room(&self) -> i64 {
+    /// Returns the byte allowance of one group on one shard.
+    fn room/*=>allowance_bytes*/(&self) -> i64 {
         let groups = self.groups.load(Ordering::Relaxed).max(1) as i64;
         (BYTES_MAX / groups).clamp(GROUP_BYTES_MIN, GROUP_BYTES_MAX)
     }
 
-    /// A random number from 0 to 1.
-    fn roll(&self) -> f64 {
+    /// Returns a random number from 0 to 1, for retry jitter.
+    fn roll/*=>jitter*/(&self) -> f64 {
         let mut byte = [0; 1];
         self.host.entropy(&mut byte);
         f64::from(byte[0]) / 255.0
     }
 }
 
-/// What is pushed: a group's events of the partitions of one shard.
+/// Describes one push task: a group, its handler, and its topic's partitions on one shard.
 #[derive(Clone, Debug, PartialEq)]
-struct Spec {
+struct Spec/*=>PushSpec*/ {
     topic: TopicId,
     partitions: Vec<u32>,
     group: GroupId,
@@ -131,7 +132,7 @@ struct Spec {
     group_name: String,
 }
 
-struct Running {
+struct Running/*=>RunningPush*/ {
     spec: Arc<Spec>,
     stop: CancellationToken,
     finishes: mpsc::Sender<Finish>,
@@ -143,9 +144,9 @@ type Table = BTreeMap<(GroupId, ShardId), Running>;
 /// Runs the handlers of consumer groups on the shards that this node leads. Cheap to clone.
 #[derive(Clone)]
 pub struct HandlerDispatcher {
-    /// The way to other owners.
+    /// For requests to other shard leaders.
     links: Links,
-    /// Who owns what, and which groups have handlers.
+    /// Provides the shard leaders and the groups' handlers.
     view: watch::Receiver<Arc<ClusterView>>,
     running: Arc<Mutex<Table>>,
 }
@@ -158,7 +159,7 @@ impl HandlerDispatcher {
 
     /// Starts pushing events until the node stops, and returns the metrics.
     pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
-        let HandlerParts { host, shards, invoke, ask, reply, config } = parts;
+        let HandlerParts { host, shards, invoke, ask: validator, reply, config } = parts;
         let caller = Caller::node(&self.links.me().name);
         let metrics = HandlerMetrics::default();
         let shared = Arc::new(Shared {
@@ -166,7 +167,7 @@ impl HandlerDispatcher {
             shards,
             view: self.view.clone(),
             invoke,
-            consents: Consents::new(ask),
+            consents: Consents::new(validator),
             pauses: Arc::new(WebhookPauses::new(metrics.pauses.clone())),
             rooms: Rooms::new(&config),
             reply,
@@ -178,7 +179,7 @@ impl HandlerDispatcher {
         metrics
     }
 
-    /// Starts and ends pushing as the view says.
+    /// Starts and stops push tasks as the view changes.
     async fn follow(self, shared: Arc<Shared>, tasks: Tasks) {
         let mut view = shared.view.clone();
         loop {
@@ -216,7 +217,7 @@ impl HandlerDispatcher {
     }
 
     /// Returns the status of the handlers that this node pushes to.
-    pub fn stats_here(&self) -> Vec<HandlerStat> {
+    pub fn stats_here/*=>local_stats*/(&self) -> Vec<HandlerStat> {
         self.running.lock().iter().map(|((group, _), running)| running.health.stat(group.0)).collect()
     }
 
@@ -224,18 +225,18 @@ impl HandlerDispatcher {
     pub async fn stats(&self) -> BTreeMap<GroupId, HandlerStat> {
         let links = &self.links;
         let view = self.view.borrow().clone();
-        // Who takes no part in gossip owns nothing, and so pushes nothing.
+        // A node that does not take part in gossip leads no shards, so it pushes nothing.
         let pushes = |node: &NodeId| *node != view.me && view.usable(*node) && !view.registry.is_apart(*node);
         let others = view.members.keys().filter(|node| pushes(node));
-        let asked = others.map(|node| async move {
+        let requests = others.map(|node| async move {
             match links.ask(*node, Request::HandlerStats(HandlerStats {}), STATS_TIMEOUT).await {
                 Ok(Some(Response::HandlerStats(HandlerStatsAnswer { stats }))) => Some(stats),
                 _ => None,
             }
         });
-        let theirs = join_all(asked).await.into_iter().flatten().flatten();
+        let remote = join_all(requests).await.into_iter().flatten().flatten();
         let mut all = BTreeMap::new();
-        for stat in self.stats_here().into_iter().chain(theirs) {
+        for stat in self.stats_here().into_iter().chain(remote) {
             let group = GroupId(stat.group);
             let known = all.remove(&group).unwrap_or_default();
             all.insert(group, worse(known, stat));
@@ -288,7 +289,7 @@ impl HandlerDispatcher {
     pub async fn finish_here(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
         let Token { partition, group, offset, epoch, dispatch } = Token::read(&request.token)?;
         let response = check(&request)?;
-        tracing::trace!(%caller, %partition, offset, "an accepted event is settled");
+        tracing::trace!(%caller, %partition, offset, "settling an accepted event");
         let shard = self.view.borrow().shard_of(partition).ok_or_else(|| rejections::elsewhere(None))?;
         let finishes = self.running.lock().get(&(group, shard)).map(|running| running.finishes.clone());
         let finishes = finishes.ok_or_else(|| rejections::elsewhere(None))?;
@@ -316,7 +317,7 @@ impl HandlerDispatcher {
     }
 }
 
-/// The response of a request, if it can be meant.
+/// Validates a `FinishEvent` request and returns the handler response in it.
 fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
     let response = request.response.clone().unwrap_or_default();
     let invalid = |message: String| Err(error(ErrorCode::InvalidArgument, message));
@@ -331,7 +332,7 @@ fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
     Ok(response)
 }
 
-/// What this node is to push, as its view has it.
+/// Returns the push tasks that this node should run according to `view`.
 fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), Spec> {
     let mut wanted = BTreeMap::<_, Spec>::new();
     for (GroupRecord { id, topic, name, .. }, handler) in view.registry.handled_groups() {

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use weft_proto::internal::v1::deliver_request::Frame;
 use weft_proto::v1::{AckFrame, ExtendFrame, NackFrame, OffsetRange};
 
-/// Gathered until the group takes it: what is acked meanwhile goes together.
+/// The frames to send to the group. They accumulate until the group's channel has capacity, and are merged meanwhile.
 #[derive(Default)]
-pub(super) struct Due {
+pub(super) struct Due/*=>PendingFrames*/ {
     acks: Vec<OffsetRange>,
     frames: VecDeque<Frame>,
     credit: u64,
-    room: u64,
+    room/*=>allowance_bytes*/: u64,
     leaves: bool,
-    /// The last ack that is answered.
-    confirmed: u64,
+    /// The request ID of the last ack that expects a confirmation.
+    confirmed/*=>last_request_id*/: u64,
 }
 
 impl Due {
@@ -24,7 +24,8 @@ impl Due {
         nothing && self.credit == 0 && self.room == 0
     }
 
-    /// The next frame. Credit comes after acks, so that the group knows what is handled before it gives out more.
+    /// Returns the next frame. Acks precede credit, so that the group knows which events are handled before it delivers
+    /// more.
     pub(super) fn next(&mut self) -> Option<Frame> {
         if !self.acks.is_empty() {
             return Some(Frame::Ack(AckFrame {
@@ -46,7 +47,7 @@ impl Due {
         (self.room > 0).then(|| Frame::Room(std::mem::take(&mut self.room)))
     }
 
-    /// One with a result goes alone: the result is that of this event.
+    /// Queues an ack. An ack with a result gets its own frame, because the result applies to all ranges of a frame.
     pub(super) fn ack(&mut self, range: OffsetRange, result: Bytes) {
         match result.is_empty() {
             true => add(&mut self.acks, range),
@@ -56,8 +57,8 @@ impl Due {
         }
     }
 
-    /// An ack that is answered; returns under which number.
-    pub(super) fn confirmed(&mut self, range: OffsetRange) -> u64 {
+    /// Queues an ack that expects a confirmation, and returns its request ID.
+    pub(super) fn confirmed/*=>ack_with_confirmation*/(&mut self, range: OffsetRange) -> u64 {
         self.confirmed += 1;
         self.frames.push_back(Frame::Ack(AckFrame {
             request_id: self.confirmed,
@@ -90,17 +91,17 @@ impl Due {
         self.credit += events;
     }
 
-    pub(super) fn room(&mut self, bytes: u64) {
+    pub(super) fn room/*=>grant_bytes*/(&mut self, bytes: u64) {
         self.room += bytes;
     }
 
-    /// Nothing but what is due already comes before it, and nothing after it.
+    /// Queues a leave after the pending acks and nacks, and discards the pending credit and allowance.
     pub(super) fn leave(&mut self) {
         (self.leaves, self.credit, self.room) = (true, 0, 0);
     }
 }
 
-/// Joins a range with the last one where they touch.
+/// Appends a range, merging it with the last one if they are adjacent.
 fn add(ranges: &mut Vec<OffsetRange>, range: OffsetRange) {
     match ranges.last_mut() {
         Some(last)
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_due_goes_together_and_in_order() {
+    fn merges_pending_frames_and_keeps_order() {
         let range = |first, last| OffsetRange { partition: 0, epoch: 1, first, last, dispatch: 1 };
         let mut due = Due::default();
         assert!(due.is_empty() && due.next().is_none());

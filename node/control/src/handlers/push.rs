@@ -36,30 +36,31 @@ use super::health::Health;
 use super::pending::Due;
 use super::{Shared, Spec};
 
-/// Between two tries to join, and to reach an instance.
+/// Backoff for rejoining the group and for retrying unreachable instances.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
-/// Frames between this and the group, each way.
+/// Capacity of the channels to and from the group, in frames.
 const FRAMES_MAX: usize = 16;
 /// Bytes of events in one call; one event may exceed it.
 const CALL_BYTES_MAX: usize = 1 << 20;
-/// With a call under way another one to the same instance begins only for so many events: what comes meanwhile goes together.
+/// While a call to an instance is in flight, a second one starts only once this many events are waiting, so that events
+/// are batched.
 const EVENTS_MIN: usize = 64;
-/// In place of an instance: any of them.
+/// The placeholder for an event that may go to any instance.
 const ANY: InstanceId = InstanceId(0);
-/// How long calls may take to end when the group is to be pushed no more.
+/// How long calls in flight may take to finish once the push is stopped.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Deadlines are looked after so often within the group's ack deadline.
+/// How often ack deadlines are checked per deadline period.
 const TICKS_PER_DEADLINE: u32 = 4;
 const TICK_MAX: Duration = Duration::from_secs(5);
 
-/// How a method is called.
+/// The batching and concurrency limits for a handler method.
 #[derive(Clone, Copy)]
-struct Form {
-    /// Events of one call.
+struct Form/*=>CallLimits*/ {
+    /// Maximum number of events in one call.
     events_max: usize,
-    /// Calls at a time.
+    /// Maximum number of concurrent calls.
     calls_max: usize,
-    /// Events that are here at a time.
+    /// The consumer's credit: the maximum number of unsettled events.
     credit: u64,
 }
 
@@ -73,13 +74,13 @@ impl Form {
 }
 
 /// An event that waits for a call, or is in one.
-struct Held {
+struct Held/*=>HeldEvent*/ {
     delivery: Delivery,
     /// When its ack deadline began.
     since: Instant,
-    /// Where its key leads, if the handler is balanced by keys; `ANY`: nowhere.
+    /// The instance that the event's key maps to if the service uses keyed balancing, otherwise `ANY`.
     instance: InstanceId,
-    /// Shows its bytes for as long as it is here.
+    /// The gauge that counts the event's bytes until it is dropped.
     bytes: Gauge,
 }
 
@@ -96,25 +97,25 @@ impl Drop for Held {
     }
 }
 
-/// What a client says of an event that was accepted.
-pub(super) struct Finish {
+/// A client's `FinishEvent` request for an accepted event.
+pub(super) struct Finish/*=>FinishRequest*/ {
     pub(super) range: OffsetRange,
     pub(super) response: HandleResponse,
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
 }
 
-/// One group on one shard.
-pub(super) struct Push {
+/// The task that pushes one group's events on one shard.
+pub(super) struct Push/*=>PushTask*/ {
     pub(super) shared: Arc<Shared>,
     pub(super) spec: Arc<Spec>,
     pub(super) health: Arc<Health>,
     pub(super) finishes: mpsc::Receiver<Finish>,
-    /// The group is to be pushed here no more.
+    /// Cancelled when this node should stop pushing the group.
     pub(super) stop: CancellationToken,
 }
 
 impl Push {
-    /// Runs until it is told to stop.
+    /// Runs until `stop` is cancelled.
     pub(super) async fn run(mut self) {
         let shared = self.shared.clone();
         let _running = GaugeGuard::new(&shared.metrics.running);
@@ -133,7 +134,8 @@ impl Push {
         }
     }
 
-    /// Waits for an instance, or until a webhook takes events. False when there is nothing to wait for any more.
+    /// Waits until the service has an instance, or the webhook is validated and not paused. Returns false if the task
+    /// must stop.
     async fn until_callable(&mut self) -> bool {
         let shared = self.shared.clone();
         let _waiting = GaugeGuard::new(&shared.metrics.waiting);
@@ -158,15 +160,15 @@ impl Push {
         (!self.stop.is_cancelled()).then_some(())
     }
 
-    async fn until_agreed(&mut self, shared: &Shared) -> Option<()> {
+    async fn until_agreed/*=>until_validated*/(&mut self, shared: &Shared) -> Option<()> {
         let spec = self.spec.clone();
         while let Some(pause) = shared.pauses.get(&spec.handler.service) {
             self.health.set(shared, HandlerState::Waiting, pause.reason);
             self.meanwhile(tokio::time::sleep_until(pause.until)).await?;
         }
-        let mut told = false;
+        let mut warned = false;
         while let Err(reason) = self.meanwhile(shared.consents.ask(&spec.handler.service, shared.roll())).await? {
-            if !std::mem::replace(&mut told, true) {
+            if !std::mem::replace(&mut warned, true) {
                 let Spec { namespace, topic_name: topic, group_name: group, .. } = &*spec;
                 tracing::warn!(namespace, topic, group, reason, "a webhook failed validation; its events are waiting");
             }
@@ -176,14 +178,15 @@ impl Push {
         Some(())
     }
 
-    /// Waits for `what` while no event is with the handler. `None` when the group is to be pushed here no more.
-    async fn meanwhile<T>(&mut self, what: impl Future<Output = T>) -> Option<T> {
-        tokio::pin!(what);
+    /// Awaits `future` while outside the group, and rejects `FinishEvent` requests meanwhile. Returns `None` if the
+    /// task must stop.
+    async fn meanwhile/*=>wait_outside_group*/<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::pin!(future);
         loop {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return None,
-                done = &mut what => return Some(done),
+                done = &mut future => return Some(done),
                 Some(finish) = self.finishes.recv() => drop(finish.reply.send(Err(not_here()))),
             }
         }
@@ -191,13 +194,13 @@ impl Push {
 
     async fn join(&mut self) {
         let shared = self.shared.clone();
-        let form = Form::of(&self.spec.handler.method);
+        let limits = Form::of(&self.spec.handler.method);
         let open = DeliverOpen {
             topic: self.spec.topic.0,
             partitions: self.spec.partitions.clone(),
             group: self.spec.group.0,
             consumer: shared.host.random_id(),
-            credit: form.credit,
+            credit: limits.credit,
             room: Some(shared.room()),
             address: handler_name(&shown_url(&self.spec.handler.service), &self.spec.handler.method),
             ..DeliverOpen::default()
@@ -206,13 +209,14 @@ impl Push {
         let (responses, responses_out) = mpsc::channel(FRAMES_MAX);
         let me = shared.view.borrow().me;
         let serving = shared.shards.deliver(me, &shared.caller, open, requests_out, responses);
-        let session = Session::new(self, form).run(requests, responses_out);
-        // The group's side ends when this one has left, and this one when that has said all.
+        let session = Session::new(self, limits).run(requests, responses_out);
+        // The shard's side ends once the session has left, and the session ends once the shard has sent its last frame.
         tokio::join!(Box::pin(serving), Box::pin(session));
     }
 }
 
-/// Whether an instance can be called, or why not. A webhook has been asked before, and whether it can be reached is seen then.
+/// Checks that the handler has an instance to call. A webhook always passes: it was validated earlier, and only a call
+/// shows whether it is reachable.
 fn callable(shared: &Shared, spec: &Spec) -> Result<(), String> {
     if is_webhook(&spec.handler.service) {
         return Ok(());
@@ -225,56 +229,56 @@ fn callable(shared: &Shared, spec: &Spec) -> Result<(), String> {
     }
 }
 
-/// Instances that calls may go to; a webhook is one.
+/// Returns the number of callable instances. A webhook counts as one.
 fn instances(shared: &Shared, spec: &Spec) -> usize {
     let view = shared.view.borrow().clone();
     let service = route::service(&view, &spec.namespace, &spec.handler.service);
     service.map_or(1, |service| route::callable(&view, service).count())
 }
 
-fn not_here() -> Error {
+fn not_here/*=>not_assigned*/() -> Error {
     let message = "the event is no longer assigned to its handler: its ack deadline has passed or its \
                    partition's leader has changed; it will be redelivered";
     error(ErrorCode::FailedPrecondition, message)
 }
 
-/// One membership in the group.
-struct Session<'a> {
+/// One membership in the group, from joining to leaving.
+struct Session/*=>PushSession*/<'a> {
     push: &'a mut Push,
-    form: Form,
+    form/*=>limits*/: Form,
     waiting: VecDeque<Held>,
     calls: FuturesUnordered<BoxFuture<'static, Called>>,
-    /// Where they go.
-    callees: Vec<InstanceId>,
-    /// Whom they share the handler with.
+    /// The target instance of each call in flight.
+    callees/*=>targets*/: Vec<InstanceId>,
+    /// The concurrency limit that this session shares with other groups and shards.
     callee: Arc<Callee>,
-    /// Changes when there is more room at the handler.
+    /// Notified when the callee has free capacity.
     freed: watch::Receiver<()>,
-    /// There was none.
+    /// Whether the last attempt to start a call found no capacity.
     is_full: bool,
-    /// Accepted, and when they are given up.
+    /// The accepted events by partition and offset, each with its ack deadline.
     accepted: BTreeMap<(u32, u64), (OffsetRange, Instant)>,
-    /// In calls, each with what a client has said of it that was faster than the answer.
+    /// The events in calls, each with the `FinishEvent` response that overtook the call's own response, if any.
     in_calls: BTreeMap<(u32, u64), (OffsetRange, Option<HandleResponse>)>,
-    /// Who waits for the commit of an ack.
+    /// The clients that wait for an ack to be committed, by request ID.
     confirms: BTreeMap<u64, oneshot::Sender<Result<(), Error>>>,
-    due: Due,
-    /// No instance was reached: nothing is called before.
-    rest_until: Option<Instant>,
-    rests: u32,
+    due/*=>pending*/: Due,
+    /// No call starts before this time, after an instance was unreachable or while a webhook is paused.
+    rest_until/*=>backoff_until*/: Option<Instant>,
+    rests/*=>backoffs*/: u32,
     tick_at: Instant,
     left: bool,
 }
 
-/// Events, and what their handler says of each.
-type Called = (Vec<Held>, Result<Vec<HandleResponse>, InvokeError>);
+/// The events of a finished call, and the handler's response for each.
+type Called/*=>FinishedCall*/ = (Vec<Held>, Result<Vec<HandleResponse>, InvokeError>);
 
 impl<'a> Session<'a> {
-    fn new(push: &'a mut Push, form: Form) -> Session<'a> {
+    fn new(push: &'a mut Push, limits: Form) -> Session<'a> {
         let callee = push.shared.rooms.callee(&push.spec);
         Session {
             push,
-            form,
+            form: limits,
             waiting: VecDeque::new(),
             calls: FuturesUnordered::new(),
             callees: Vec::new(),
@@ -304,16 +308,16 @@ impl<'a> Session<'a> {
                 self.call(stopping);
                 self.leave(leave_by);
             }
-            // What is over already, or does not matter any more, must not wake this again and again.
-            let rest_until = self.rest_until.filter(|_| !stopping && !self.left);
-            let wake = [Some(self.tick_at), rest_until, leave_by.filter(|_| !self.left)].into_iter().flatten().min();
+            // Ignore deadlines that have stopped mattering, because one in the past would wake the loop continuously.
+            let backoff_until = self.rest_until.filter(|_| !stopping && !self.left);
+            let wake = [Some(self.tick_at), backoff_until, leave_by.filter(|_| !self.left)].into_iter().flatten().min();
             tokio::select! {
                 biased;
                 permit = requests.reserve(), if !self.due.is_empty() => match permit {
                     Ok(permit) => permit.send(DeliverRequest { frame: self.due.next() }),
                     Err(_) => return,
                 },
-                Some((events, said)) = self.calls.next(), if !self.calls.is_empty() => self.called(events, said),
+                Some((events, outcome)) = self.calls.next(), if !self.calls.is_empty() => self.called(events, outcome),
                 response = responses.recv() => match response.and_then(|response| response.frame) {
                     Some(frame) => self.heard(frame),
                     None => return,
@@ -327,7 +331,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Leaves the group in order if there is nobody to call, or nothing to wait for: what waits here goes back to it.
+    /// Leaves the group gracefully if the handler has no instance and no work, or if the task is stopping and its calls
+    /// have finished or timed out. Waiting events return to the group.
     fn leave(&mut self, leave_by: Option<Instant>) {
         let idle = self.calls.is_empty();
         let over = leave_by.is_some_and(|by| idle || Instant::now() >= by);
@@ -338,14 +343,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn heard(&mut self, frame: deliver_response::Frame) {
+    fn heard/*=>on_shard_frame*/(&mut self, frame: deliver_response::Frame) {
         match frame {
             deliver_response::Frame::Deliveries(frame) if !self.left => {
                 let since = Instant::now();
                 let view = self.push.shared.view.borrow().clone();
                 let keyed = self.keyed(&view);
                 for delivery in frame.deliveries {
-                    // It was accepted, and its deadline has passed.
+                    // If the event was accepted earlier, this redelivery means that its deadline has passed.
                     self.forget((delivery.partition, delivery.offset));
                     let event = (!keyed.is_empty()).then(|| call::decoded(&delivery.event));
                     let instance = event.and_then(|event| route::of_key(&keyed, call::key_of(&event)?));
@@ -356,19 +361,20 @@ impl<'a> Session<'a> {
             deliver_response::Frame::Ack(AckAnswer { request_id, refused }) => {
                 if let Some(reply) = self.confirms.remove(&request_id) {
                     let refused = refused.into_iter().find_map(|refusal| refusal.error);
-                    // A client that has gone does not want to know.
+                    // The client may have disconnected.
                     let _ = reply.send(refused.map_or(Ok(()), Err));
                 }
             }
             deliver_response::Frame::Gone(error) => {
                 let Spec { topic_name: topic, group_name: group, .. } = &*self.push.spec;
-                tracing::debug!(topic, group, reason = error.message, "a group is pushed elsewhere");
+                tracing::debug!(topic, group, reason = error.message, "the shard ended the handler's delivery stream");
             }
             _ => {}
         }
     }
 
-    /// The instances among which keys choose; none where it does not matter to which of them the events of a call go together.
+    /// Returns the instances that keys map to. Empty if calls need no grouping by instance, because they have one event
+    /// each or the service is not keyed.
     fn keyed<'v>(&self, view: &'v ClusterView) -> Vec<&'v Arc<InstanceRecord>> {
         let Spec { namespace, handler, .. } = &*self.push.spec;
         if self.form.events_max == 1 {
@@ -381,7 +387,7 @@ impl<'a> Session<'a> {
 
     /// Returns the limits of the next calls. A call has one key, so an owned service gets one event per call even with
     /// `HandleBatch`.
-    fn current_form(&self) -> Form {
+    fn current_form/*=>current_limits*/(&self) -> Form {
         if self.form.events_max == 1 {
             return self.form;
         }
@@ -391,7 +397,7 @@ impl<'a> Session<'a> {
         if is_owned { Form::of(HANDLE) } else { self.form }
     }
 
-    /// Calls the handler with what waits, as far as it may.
+    /// Starts calls for the waiting events, as far as the limits allow.
     fn call(&mut self, stopping: bool) {
         let now = Instant::now();
         if stopping || self.wait_out_pause() || self.rest_until.is_some_and(|until| now < until) {
@@ -400,13 +406,13 @@ impl<'a> Session<'a> {
         self.rest_until = None;
         self.freed.mark_unchanged();
         let was_full = std::mem::replace(&mut self.is_full, false);
-        let form = self.current_form();
-        while self.calls.len() < form.calls_max
-            && let Some(instance) = self.next(form)
+        let limits = self.current_form();
+        while self.calls.len() < limits.calls_max
+            && let Some(instance) = self.next(limits)
         {
             let shared = self.push.shared.clone();
             let spec = self.push.spec.clone();
-            let Some(mut taken) = self.callee.take(&spec, instances(&shared, &spec)) else {
+            let Some(mut permit) = self.callee.take(&spec, instances(&shared, &spec)) else {
                 self.is_full = true;
                 if !was_full {
                     shared.metrics.full.inc();
@@ -419,18 +425,18 @@ impl<'a> Session<'a> {
                 }
                 break;
             };
-            let events = self.take(now, instance, form);
-            taken.hold(events.iter().map(|held| held.delivery.event.len()).sum());
+            let events = self.take(now, instance, limits);
+            permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
             self.callees.push(instance);
             let deadline = now + self.ack_deadline().mul_f64(0.9);
             shared.metrics.calls.inc();
             self.calls.push(Box::pin(async move {
-                let _taken = taken;
+                let _permit = permit;
                 let _open = GaugeGuard::new(shared.metrics.calls_open.clone());
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
-                let said = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply, pauses).await;
-                (events, said)
+                let outcome = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply, pauses).await;
+                (events, outcome)
             }));
         }
     }
@@ -446,9 +452,10 @@ impl<'a> Session<'a> {
         true
     }
 
-    /// The instance that is called next, if there is something for one that is worth a call.
-    fn next(&self, form: Form) -> Option<InstanceId> {
-        let enough = self.waiting.len() >= EVENTS_MIN.min(form.events_max);
+    /// Returns the instance to call next: one with waiting events and no call in flight, or any once enough events are
+    /// waiting.
+    fn next(&self, limits: Form) -> Option<InstanceId> {
+        let enough = self.waiting.len() >= EVENTS_MIN.min(limits.events_max);
         self.waiting.iter().map(|held| held.instance).find(|instance| enough || !self.callees.contains(instance))
     }
 
@@ -456,13 +463,13 @@ impl<'a> Session<'a> {
     ///
     /// A failed call counts against all of its events. If the group dead-letters events, a redelivered event is therefore sent
     /// alone, so that a poison event does not use up the deliveries of the others.
-    fn take(&mut self, now: Instant, instance: InstanceId, form: Form) -> Vec<Held> {
+    fn take(&mut self, now: Instant, instance: InstanceId, limits: Form) -> Vec<Held> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
         let mut events = Vec::new();
         let mut others = Vec::new();
         let mut bytes = 0;
         let isolates_retries = self.group_config().max_deliveries.is_some();
-        while events.len() < form.events_max
+        while events.len() < limits.events_max
             && let Some(held) = self.waiting.pop_front()
         {
             if held.instance != instance {
@@ -489,14 +496,14 @@ impl<'a> Session<'a> {
         events
     }
 
-    /// What the handler says of some events, or that it says nothing.
-    fn called(&mut self, events: Vec<Held>, said: Result<Vec<HandleResponse>, InvokeError>) {
+    /// Handles the result of a call.
+    fn called/*=>on_call_finished*/(&mut self, events: Vec<Held>, outcome: Result<Vec<HandleResponse>, InvokeError>) {
         let shared = self.push.shared.clone();
         let instance = events.first().map(|held| held.instance);
         if let Some(at) = self.callees.iter().position(|callee| Some(*callee) == instance) {
             self.callees.swap_remove(at);
         }
-        match said {
+        match outcome {
             Ok(responses) => {
                 self.rests = 0;
                 self.push.health.set(&shared, HandlerState::Ready, String::new());
@@ -517,24 +524,24 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Tells the group what has become of an event.
+    /// Settles an event according to the handler's response.
     fn settle(&mut self, held: &Held, response: HandleResponse) {
         let metrics = &self.push.shared.metrics;
         let range = range_of(&held.delivery);
-        let place = (range.partition, range.first);
+        let position = (range.partition, range.first);
         self.due.room(u64::from(room_of(u32::try_from(held.delivery.event.len()).unwrap_or(u32::MAX))));
-        let said = self.in_calls.remove(&place).and_then(|(_, said)| said);
+        let early = self.in_calls.remove(&position).and_then(|(_, early)| early);
         match response.verdict() {
-            // Whoever says what has become of it has accepted it, also if that answer was lost.
-            verdict if verdict == Verdict::Accepted || said.is_some() => {
+            // A `FinishEvent` request implies that the handler accepted the event, even if that response was lost.
+            verdict if verdict == Verdict::Accepted || early.is_some() => {
                 metrics.accepted.inc();
                 let until = held.since + self.ack_deadline();
-                self.accepted.insert(place, (range, until));
-                return said.into_iter().for_each(|said| self.finished(range, said));
+                self.accepted.insert(position, (range, until));
+                return early.into_iter().for_each(|early| self.finished(range, early));
             }
             Verdict::Handled => {
                 metrics.handled.inc();
-                // Publishers that wait for the group are told it, too, or that it is too long.
+                // Publishers that wait for the group receive the result, or an error if it is too large.
                 self.due.ack(range, response.result.map(|event| event.data).unwrap_or_default());
             }
             _ => {
@@ -545,36 +552,37 @@ impl<'a> Session<'a> {
         self.due.credit(1);
     }
 
-    /// A client says what has become of an event that was accepted.
+    /// Handles a client's `FinishEvent` request for an accepted event.
     fn finish(&mut self, Finish { range, response, reply }: Finish) {
-        let place = (range.partition, range.first);
-        let accepted = self.accepted.get(&place).is_some_and(|(known, _)| *known == range);
-        let is_open = |said: &Option<HandleResponse>| said.as_ref().is_none_or(|it| it.verdict() == Verdict::Accepted);
-        let called = self.in_calls.get_mut(&place).filter(|(known, said)| *known == range && is_open(said));
+        let position = (range.partition, range.first);
+        let accepted = self.accepted.get(&position).is_some_and(|(known, _)| *known == range);
+        let is_open = |early: &Option<HandleResponse>| early.as_ref().is_none_or(|it| it.verdict() == Verdict::Accepted);
+        let called = self.in_calls.get_mut(&position).filter(|(known, early)| *known == range && is_open(early));
         if response.verdict() == Verdict::Handled {
-            // The group knows best, also if it was said before, to whomever.
+            // Always pass the ack to the group, which knows whether it is valid, even if it repeats one sent to an
+            // earlier session.
             let request_id = self.due.confirmed(range);
             self.confirms.insert(request_id, reply);
         } else {
             let _ = reply.send(if accepted || called.is_some() { Ok(()) } else { Err(not_here()) });
         }
         match called {
-            // The group gives it out again, or parks it, when the call is over.
-            Some((_, said)) => *said = Some(response),
+            // Apply the response when the call ends. Only then may the group redeliver or dead-letter the event.
+            Some((_, early)) => *early = Some(response),
             None if accepted => self.finished(range, response),
             None => {}
         }
     }
 
-    /// What has become of an accepted event.
-    fn finished(&mut self, range: OffsetRange, response: HandleResponse) {
-        let place = (range.partition, range.first);
+    /// Applies the response of a `FinishEvent` request to an accepted event.
+    fn finished/*=>apply_finish*/(&mut self, range: OffsetRange, response: HandleResponse) {
+        let position = (range.partition, range.first);
         let metrics = &self.push.shared.metrics;
         match response.verdict() {
             Verdict::Accepted => {
                 let until = Instant::now() + self.ack_deadline();
                 self.due.extend([range].into_iter());
-                self.accepted.insert(place, (range, until));
+                self.accepted.insert(position, (range, until));
                 return;
             }
             Verdict::Handled => _ = metrics.handled.inc(),
@@ -583,18 +591,18 @@ impl<'a> Session<'a> {
                 self.due.nack(nack(range, response));
             }
         }
-        self.forget(place);
+        self.forget(position);
     }
 
-    /// Waits for no word of an accepted event any more: another may come in its place.
-    fn forget(&mut self, place: (u32, u64)) {
-        if self.accepted.remove(&place).is_some() {
+    /// Stops tracking an accepted event, and returns its credit.
+    fn forget(&mut self, position: (u32, u64)) {
+        if self.accepted.remove(&position).is_some() {
             self.push.shared.metrics.accepted.dec();
             self.due.credit(1);
         }
     }
 
-    /// Keeps what waits here from running out of time, and forgets what has.
+    /// Extends the ack deadlines of waiting events, and forgets accepted events whose deadline has passed.
     fn tick(&mut self) {
         let now = Instant::now();
         let deadline = self.ack_deadline();
@@ -611,9 +619,9 @@ impl<'a> Session<'a> {
                     .map(|held| renewed(held, now)),
             );
         }
-        let over: Vec<_> =
-            self.accepted.iter().filter(|(_, (_, until))| *until <= now).map(|(place, _)| *place).collect();
-        over.into_iter().for_each(|place| self.forget(place));
+        let expired: Vec<_> =
+            self.accepted.iter().filter(|(_, (_, until))| *until <= now).map(|(position, _)| *position).collect();
+        expired.into_iter().for_each(|position| self.forget(position));
     }
 
     fn ack_deadline(&self) -> Duration {

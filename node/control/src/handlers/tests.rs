@@ -19,37 +19,37 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SERVICE: &str = "shop.Billing";
-/// Calls that an instance has at a time.
+/// The `calls_max` setting of the tests.
 const CALLS_MAX: u32 = 8;
-/// A group whose calls nobody answers.
+/// The name of a group whose calls never return.
 const STUCK: &str = "stuck";
 
-type Answer = Result<Vec<Verdict>, InvokeError>;
+type Answer/*=>CallResult*/ = Result<Vec<Verdict>, InvokeError>;
 
 struct World {
     node: TestNode,
     handlers: HandlerDispatcher,
     topic: TopicId,
     group: GroupId,
-    /// Events of each call.
+    /// The events of each call.
     pushed: Arc<Mutex<Vec<Vec<PushEvent>>>>,
-    /// Whether webhooks take events.
+    /// Whether webhook validation succeeds.
     agreed: Arc<AtomicBool>,
-    /// Calls without an answer.
+    /// The number of calls of the `STUCK` group.
     stuck: Arc<AtomicUsize>,
-    /// Answers are held back.
+    /// While set, responses are held back.
     slow: Arc<AtomicBool>,
     metrics: HandlerMetrics,
 }
 
 impl World {
-    /// A group whose handler answers the calls, which are counted from 0, as told.
+    /// Starts a group whose handler responds with `answer`, which receives the call's number, counted from 0.
     async fn start(answer: impl Fn(usize, &[PushEvent]) -> Answer + Send + Sync + 'static) -> World {
         let node = node(&MemoryDisk::default()).await;
         let topic = node.topic(1).await;
         let group = node.group(topic).await;
         let pushed = Arc::<Mutex<Vec<Vec<PushEvent>>>>::default();
-        let noted = pushed.clone();
+        let recorded = pushed.clone();
         let stuck = Arc::<AtomicUsize>::default();
         let held = stuck.clone();
         let slow = Arc::<AtomicBool>::default();
@@ -62,9 +62,9 @@ impl World {
                 }
                 let events = invocation.request.events;
                 let one = invocation.handler.method == HANDLE;
-                let mut noted = noted.lock();
-                let verdicts = answer(noted.len(), &events);
-                noted.push(events);
+                let mut recorded = recorded.lock();
+                let verdicts = answer(recorded.len(), &events);
+                recorded.push(events);
                 let response =
                     |verdict: Verdict| HandleResponse { verdict: verdict.into(), ..HandleResponse::default() };
                 let answer = verdicts.map(|verdicts| {
@@ -86,14 +86,14 @@ impl World {
         let handlers = HandlerDispatcher::new(links, node.registry.view());
         let reply: ReplySender = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
         let agreed = Arc::<AtomicBool>::default();
-        let asked = agreed.clone();
-        let ask: WebhookValidator = Arc::new(move |_| {
-            let agreed = asked.load(Ordering::SeqCst);
-            Box::pin(std::future::ready(if agreed { Ok(()) } else { Err("it does not agree".to_owned()) }))
+        let is_valid = agreed.clone();
+        let validator: WebhookValidator = Arc::new(move |_| {
+            let agreed = is_valid.load(Ordering::SeqCst);
+            Box::pin(std::future::ready(if agreed { Ok(()) } else { Err("validation failed".to_owned()) }))
         });
         let host = node.host.clone();
         let config = HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() };
-        let metrics = handlers.start(HandlerParts { host, shards, invoke, ask, reply, config }, &node.tasks);
+        let metrics = handlers.start(HandlerParts { host, shards, invoke, ask: validator, reply, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;
         world
@@ -116,7 +116,7 @@ impl World {
         self.node.propose(Command::PutInstance(put)).await;
     }
 
-    /// Stores events, each with a key of its own.
+    /// Stores `count` events with distinct keys.
     async fn store(&self, count: usize) {
         let mut packer = Packer::new(Limits::default());
         for number in 0..count {
@@ -137,11 +137,11 @@ impl World {
         groups.filter(|group| group.group == self.group.0).map(|group| group.acked_below).sum()
     }
 
-    async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
+    async fn until(&self, description: &str, holds: impl AsyncFn() -> bool) {
         let began = Instant::now();
         while !holds().await {
             let state = self.handlers.stats_here();
-            assert!(began.elapsed() < TIMEOUT, "{what}: {state:?}, {} acked", self.acked().await);
+            assert!(began.elapsed() < TIMEOUT, "{description}: {state:?}, {} acked", self.acked().await);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -150,7 +150,7 @@ impl World {
         self.handlers.stats_here().first().map_or(HandlerState::Unspecified, HandlerStat::state)
     }
 
-    /// How often each event was pushed, with the attempts that were said.
+    /// Returns the attempt number of each push, by offset.
     fn attempts(&self) -> BTreeMap<u64, Vec<u32>> {
         let mut attempts = BTreeMap::<u64, Vec<u32>>::new();
         for event in self.pushed.lock().iter().flatten() {
@@ -160,7 +160,7 @@ impl World {
     }
 }
 
-/// What is logged, as text.
+/// Captures log output.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -182,8 +182,8 @@ fn all(verdict: Verdict, events: &[PushEvent]) -> Answer {
 #[tokio::test]
 async fn events_wait_for_an_instance_and_are_handled_once() {
     let world = World::start(|turn, events| match turn {
-        // Nobody could be reached: not a failure of the events.
-        0..3 => Err(InvokeError { sent: false, reason: "no way".into() }),
+        // An unreachable instance does not count as a failure of the events.
+        0..3 => Err(InvokeError { sent: false, reason: "unreachable".into() }),
         _ => all(Verdict::Handled, events),
     })
     .await;
@@ -197,16 +197,16 @@ async fn events_wait_for_an_instance_and_are_handled_once() {
     assert_eq!(attempts.len(), 1_200);
     assert!(attempts.values().flatten().all(|attempt| *attempt == 1), "no failure is counted");
     let calls = world.pushed.lock().len();
-    assert!(calls < 50, "{calls} calls: they are batched, and none is made in vain");
+    assert!(calls < 50, "{calls} calls: they are batched, and none is wasted");
     world.node.stop().await;
 }
 
 #[tokio::test]
-async fn events_wait_until_a_webhook_takes_them() {
+async fn events_wait_until_webhook_is_validated() {
     let world = World::start(|_, events| all(Verdict::Handled, events)).await;
     world.bind("g", "https://shop.example/events", HANDLE).await;
     world.store(3).await;
-    let refused = || world.handlers.stats_here().iter().any(|stat| stat.problem == "it does not agree");
+    let refused = || world.handlers.stats_here().iter().any(|stat| stat.problem == "validation failed");
     world.until("it is refused", async || refused()).await;
     assert_eq!((world.state(), world.attempts().len()), (HandlerState::Waiting, 0));
     world.agreed.store(true, Ordering::SeqCst);
@@ -223,7 +223,7 @@ async fn a_group_whose_calls_are_stuck_leaves_others_half_of_an_instance() {
     world.bind(STUCK, SERVICE, HANDLE).await;
     world.register().await;
     world.store(100).await;
-    // A third is what one shard of a group may have of its half.
+    // A single shard of a group may use a third of the limit.
     let share = CALLS_MAX.div_ceil(3) as usize;
     world.until("it has its share", async || world.stuck.load(Ordering::SeqCst) == share).await;
     world.until("the other's events are handled", async || world.acked().await == 100).await;
@@ -232,7 +232,7 @@ async fn a_group_whose_calls_are_stuck_leaves_others_half_of_an_instance() {
 }
 
 #[tokio::test]
-async fn what_fails_is_tried_again() {
+async fn retries_failed_calls() {
     let world = World::start(|turn, events| match turn {
         0 => Err(InvokeError { sent: true, reason: "Internal".into() }),
         1 => Ok(Vec::new()),
@@ -248,7 +248,7 @@ async fn what_fails_is_tried_again() {
 }
 
 #[tokio::test]
-async fn a_batch_goes_where_the_keys_of_its_events_lead() {
+async fn batches_events_by_keyed_instance() {
     let world = World::start(|_, events| all(Verdict::Handled, events)).await;
     for address in ["h:3", "h:2", "h:1"] {
         world.register_at(address).await;
@@ -268,12 +268,12 @@ async fn a_batch_goes_where_the_keys_of_its_events_lead() {
     let instance = |event: &PushEvent| route::of_key(&instances, call::key_of(&call::decoded(&event.event))?);
     let calls: Vec<BTreeSet<_>> = world.pushed.lock().iter().map(|call| call.iter().map(instance).collect()).collect();
     assert!(calls.iter().all(|of| of.len() == 1 && !of.contains(&None)), "{calls:?}");
-    assert_eq!(calls.into_iter().flatten().collect::<BTreeSet<_>>().len(), 3, "each has its keys");
+    assert_eq!(calls.into_iter().flatten().collect::<BTreeSet<_>>().len(), 3, "each instance gets some keys");
     world.node.stop().await;
 }
 
 #[tokio::test]
-async fn the_log_says_whose_handler_fails() {
+async fn logs_topic_and_group_of_failing_handler() {
     let log = Log::default();
     let written = log.clone();
     let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(move || written.clone()).finish();
@@ -289,7 +289,7 @@ async fn the_log_says_whose_handler_fails() {
 }
 
 #[tokio::test]
-async fn what_is_accepted_is_finished_later() {
+async fn accepted_events_can_be_finished_later() {
     let world = World::start(|_, events| all(Verdict::Accepted, events)).await;
     world.register().await;
     world.store(2).await;
@@ -301,9 +301,9 @@ async fn what_is_accepted_is_finished_later() {
         world.handlers.finish(&Caller::anonymous(), request).await.map_err(|error| error.code())
     };
     assert_eq!(world.acked().await, 0);
-    assert_eq!(finish(&tokens[0], Verdict::Accepted).await, Ok(()), "its deadline begins anew");
+    assert_eq!(finish(&tokens[0], Verdict::Accepted).await, Ok(()), "accepting again restarts the deadline");
     assert_eq!(finish(&tokens[0], Verdict::Handled).await, Ok(()));
-    assert_eq!(finish(&tokens[0], Verdict::Handled).await, Ok(()), "said twice");
+    assert_eq!(finish(&tokens[0], Verdict::Handled).await, Ok(()), "finishing is idempotent");
     assert_eq!(finish(&tokens[0], Verdict::Park).await, Err(ErrorCode::FailedPrecondition));
     assert_eq!(finish("x", Verdict::Handled).await, Err(ErrorCode::InvalidArgument));
     assert_eq!(finish(&tokens[1], Verdict::Unspecified).await, Err(ErrorCode::InvalidArgument));
@@ -311,12 +311,12 @@ async fn what_is_accepted_is_finished_later() {
     assert_eq!(finish(&stale, Verdict::Handled).await, Err(ErrorCode::StaleEpoch));
     assert_eq!(world.acked().await, 1);
     assert_eq!(finish(&tokens[1], Verdict::Retry).await, Ok(()));
-    world.until("it comes again", async || world.attempts().values().any(|attempts| *attempts == [1, 2])).await;
+    world.until("the event is redelivered", async || world.attempts().values().any(|attempts| *attempts == [1, 2])).await;
     world.node.stop().await;
 }
 
 #[tokio::test]
-async fn who_finishes_before_the_answer_is_read_makes_room_at_once() {
+async fn finish_before_call_returns_frees_capacity() {
     let world = World::start(|_, events| all(Verdict::Accepted, events)).await;
     world.slow.store(true, Ordering::SeqCst);
     world.register().await;
@@ -327,12 +327,12 @@ async fn who_finishes_before_the_answer_is_read_makes_room_at_once() {
     assert_eq!(world.handlers.finish(&Caller::anonymous(), FinishEventRequest { token, response }).await, Ok(()));
     world.slow.store(false, Ordering::SeqCst);
     let HandlerMetrics { calls_open, accepted, handled, .. } = &world.metrics;
-    world.until("it has room", async || (calls_open.get(), accepted.get(), handled.get()) == (0, 0, 1)).await;
+    world.until("the event is released", async || (calls_open.get(), accepted.get(), handled.get()) == (0, 0, 1)).await;
     world.node.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_said_before_the_answer_is_read_counts() {
+async fn applies_verdict_that_arrives_before_call_returns() {
     for (verdict, attempts, acked) in [(Verdict::Retry, vec![1, 2], 0), (Verdict::Park, vec![1], 1)] {
         let world = World::start(|_, events| all(Verdict::Accepted, events)).await;
         world.slow.store(true, Ordering::SeqCst);
@@ -345,11 +345,11 @@ async fn what_is_said_before_the_answer_is_read_counts() {
             let request = FinishEventRequest { token: token.clone(), response };
             world.handlers.finish(&Caller::anonymous(), request).await.map_err(|error| error.code())
         };
-        assert_eq!(finish(Verdict::Accepted).await, Ok(()), "still at it");
+        assert_eq!(finish(Verdict::Accepted).await, Ok(()), "still in progress");
         assert_eq!(finish(verdict).await, Ok(()));
         assert_eq!(finish(Verdict::Park).await, Err(ErrorCode::FailedPrecondition), "it is finished");
         world.slow.store(false, Ordering::SeqCst);
-        world.until("it counts", async || (&world.attempts()[&0], world.acked().await) == (&attempts, acked)).await;
+        world.until("the verdict is applied", async || (&world.attempts()[&0], world.acked().await) == (&attempts, acked)).await;
         world.node.stop().await;
     }
 }

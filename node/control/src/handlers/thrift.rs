@@ -11,13 +11,13 @@ use weft_thrift_wire::{Exception, ExceptionType, Limits, MessageType, Protocol};
 
 use super::call::{Invocation, InvokeError, key_of, lost};
 
-/// Values of an answer: those of one event, and more than enough.
+/// Maximum number of Thrift values in a response. A response holds at most one event, which needs far fewer.
 const VALUES_MAX: usize = 1_000;
 
-/// Has a handler of the service `plain`, which is that of the invocation without "thrift:", handle its event.
+/// Calls a Thrift handler with the invocation's event. `plain` is the service's name without the `thrift:` prefix.
 ///
 /// # Errors
-/// It has not answered, or nothing that can be read.
+/// The call failed, or its response is malformed.
 pub(super) async fn handle(
     calls: &CallProxy<ThriftPool>,
     caller: Caller,
@@ -25,14 +25,14 @@ pub(super) async fn handle(
     plain: &str,
 ) -> Result<HandleResponse, InvokeError> {
     let Invocation { namespace, handler, mut request, deadline, .. } = invocation;
-    let wrong = |what: String| InvokeError {
+    let invalid = |what: String| InvokeError {
         sent: true,
         reason: format!("{} responded to {HANDLE} with {what}", handler.service),
     };
     let PushEvent { partition, offset, attempt, event, token } =
-        request.events.pop().ok_or_else(|| wrong("nothing: there is no event".into()))?;
+        request.events.pop().ok_or_else(|| invalid("nothing: there is no event".into()))?;
     let event =
-        Event::decode(event).map_err(|error| wrong(format!("nothing: the event cannot be decoded: {error}")))?;
+        Event::decode(event).map_err(|error| invalid(format!("nothing: the event cannot be decoded: {error}")))?;
     let context = EventContext { topic: request.topic, group: request.group, partition, offset, attempt, token };
     let call = CallSpec {
         caller,
@@ -49,14 +49,14 @@ pub(super) async fn handle(
     let head = ThriftRequest::new(plain, HANDLE, Protocol::Binary, false).within(&call.caller.trace);
     let exchange = Box::pin(calls.exchange(&call, &head, handle_arguments(event, context).into()));
     let whole = timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late()));
-    let answer = whole.map_err(|failure| lost(failure, &handler.service))?;
-    if answer.head.kind == MessageType::Exception {
-        let exception = Exception::read(Protocol::Binary, &answer.data).map_err(|error| wrong(error.to_string()))?;
-        // One that lacks the method has not looked at the event: that waits for an instance that has it.
+    let response = whole.map_err(|failure| lost(failure, &handler.service))?;
+    if response.head.kind == MessageType::Exception {
+        let exception = Exception::read(Protocol::Binary, &response.data).map_err(|error| invalid(error.to_string()))?;
+        // An instance that lacks the method has not processed the event, so the event waits for one that has it.
         let sent = exception.kind != ExceptionType::UnknownMethod as i32;
-        return Err(InvokeError { sent, ..wrong(exception.message) });
+        return Err(InvokeError { sent, ..invalid(exception.message) });
     }
-    handle_result(&answer.data, Limits { values_max: VALUES_MAX, ..Limits::default() }).map_err(wrong)
+    handle_result(&response.data, Limits { values_max: VALUES_MAX, ..Limits::default() }).map_err(invalid)
 }
 
 #[cfg(test)]
@@ -92,22 +92,22 @@ mod tests {
         }
     }
 
-    /// An instance that answers events; counts them.
+    /// Starts an instance that responds with `respond`, and returns its call counter.
     fn serve(net: &MemoryNet, port: u16, respond: Respond) -> Arc<AtomicU32> {
-        let mut taken = net.take(port);
-        let heard = Arc::<AtomicU32>::default();
-        let counted = heard.clone();
+        let mut accepted = net.take(port);
+        let calls = Arc::<AtomicU32>::default();
+        let counted = calls.clone();
         tokio::spawn(async move {
-            while let Some(io) = taken.recv().await {
+            while let Some(io) = accepted.recv().await {
                 tokio::spawn(answer(io, respond, counted.clone()));
             }
         });
-        heard
+        calls
     }
 
     type Respond = fn(Head<'_>, &Bytes) -> Vec<u8>;
 
-    async fn answer(mut io: DuplexStream, respond: Respond, heard: Arc<AtomicU32>) {
+    async fn answer(mut io: DuplexStream, respond: Respond, calls: Arc<AtomicU32>) {
         let mut messages = Messages::new(Transport::Framed, Limits::default());
         let mut buffer = BytesMut::new();
         loop {
@@ -120,12 +120,12 @@ mod tests {
             let (head, body) = Head::split(&message.payload).expect("a call");
             assert_eq!(head.name, HANDLE);
             let answer = respond(head, &body);
-            heard.fetch_add(1, Ordering::Relaxed);
+            calls.fetch_add(1, Ordering::Relaxed);
             io.write_all(&message.envelope.wrap(answer)).await.expect("taken");
         }
     }
 
-    /// The event comes back as the result.
+    /// Responds with the event as the result.
     fn handled(head: Head<'_>, body: &Bytes) -> Vec<u8> {
         let Ok(Tree::Struct(arguments)) = Tree::read(head.protocol, body, Limits::default()) else { panic!() };
         let event = Event::read(arguments[0].1.clone(), Form::Plain).expect("an event");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn events_of_a_key_go_to_one_instance_where_the_service_is_balanced_so() {
+    async fn keyed_service_sends_events_of_one_key_to_one_instance() {
         let net = MemoryNet::new();
         let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
         let ports = [80, 81, 82, 83];
@@ -149,38 +149,38 @@ mod tests {
         state.services[0].balance = Balance::Keyed.into();
         keyed.registry = Arc::new(State::from_proto(state).expect("a good state"));
         node.view.send_replace(Arc::new(keyed));
-        let heard = ports.map(|port| serve(&net, port, handled));
+        let calls = ports.map(|port| serve(&net, port, handled));
         for _ in 0..12 {
-            let said = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
-            said.expect("an answer");
+            let response = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
+            response.expect("an answer");
         }
-        let mut counts = heard.map(|count| count.load(Ordering::Relaxed));
+        let mut counts = calls.map(|count| count.load(Ordering::Relaxed));
         counts.sort_unstable();
         assert_eq!(counts, [0, 0, 0, 12]);
     }
 
     #[tokio::test]
-    async fn an_instance_that_lacks_the_method_has_not_looked_at_the_event() {
+    async fn unknown_method_does_not_count_as_attempt() {
         let net = MemoryNet::new();
         let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
         node.view.send_replace(Arc::new(view(node.id(), &[record(1, node.id(), 80)], &[])));
         serve(&net, 80, unknown);
-        let said = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
-        assert!(said.is_err_and(|unheard| !unheard.sent && unheard.reason.contains("no such method")));
+        let response = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
+        assert!(response.is_err_and(|error| !error.sent && error.reason.contains("no such method")));
     }
 
     #[tokio::test]
-    async fn an_event_goes_to_an_instance_and_its_answer_comes_back() {
+    async fn calls_instance_and_returns_its_response() {
         let net = MemoryNet::new();
         let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
         node.view.send_replace(Arc::new(view(node.id(), &[record(1, node.id(), 80)], &[])));
         serve(&net, 80, handled);
-        let said =
+        let response =
             handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await.expect("an answer");
-        assert_eq!((said.verdict(), said.result.map(|event| event.data)), (Verdict::Handled, Some("tea".into())));
+        assert_eq!((response.verdict(), response.result.map(|event| event.data)), (Verdict::Handled, Some("tea".into())));
 
-        // Nobody serves it: the event waits, and counts no failure.
-        let nobody = handle(&node.calls, Caller::anonymous(), invocation("thrift:Nobody"), "Nobody").await;
-        assert!(nobody.is_err_and(|unheard| !unheard.sent));
+        // For a service without instances, the event waits and no failure is counted.
+        let missing = handle(&node.calls, Caller::anonymous(), invocation("thrift:Nobody"), "Nobody").await;
+        assert!(missing.is_err_and(|error| !error.sent));
     }
 }

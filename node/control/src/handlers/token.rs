@@ -5,9 +5,9 @@ use weft_cluster::delivery::{join_dispatch, split_dispatch};
 use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
 use weft_proto::v1::{Error, ErrorCode};
 
-/// Which delivery is meant: of a group, and under which dispatch of which epoch.
+/// Identifies one delivery of an event to a group, including its epoch and dispatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Token {
+pub(super) struct Token/*=>DeliveryToken*/ {
     pub(super) partition: PartitionId,
     pub(super) group: GroupId,
     pub(super) offset: u64,
@@ -16,18 +16,18 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// As handlers are given it.
-    pub(super) fn write(&self) -> String {
+    /// Formats the token for a handler.
+    pub(super) fn write/*=>encode*/(&self) -> String {
         let Token { partition, group, offset, epoch, dispatch } = self;
         let epoch = join_dispatch(epoch.0, *dispatch);
         format!("{:x}.{:x}.{:x}.{offset:x}.{epoch:x}", partition.topic.0, partition.index, group.0)
     }
 
-    /// Reads what a client sends.
+    /// Parses a token from a client.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`.
-    pub(super) fn read(text: &str) -> Result<Token, Error> {
+    pub(super) fn read/*=>parse*/(text: &str) -> Result<Token, Error> {
         let parts: Option<Vec<u64>> = text.split('.').map(|part| u64::from_str_radix(part, 16).ok()).collect();
         let token = parts.and_then(|parts| {
             let [topic, index, group, offset, epoch] = parts[..] else { return None };
@@ -51,15 +51,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_read_as_they_are_written() {
+    fn token_round_trip() {
         let partition = PartitionId { topic: TopicId(u32::MAX), index: 7 };
         for (dispatch, epoch) in [(0, "b"), (2, "20000000b")] {
             let token = Token { partition, group: GroupId(9), offset: u64::MAX, epoch: Epoch(11), dispatch };
             assert_eq!(token.write(), format!("ffffffff.7.9.ffffffffffffffff.{epoch}"));
             assert_eq!(Token::read(&token.write()), Ok(token));
         }
-        for wrong in ["", "1.2.3.4", "1.2.3.4.5.6", "1.2.3.4.x", "100000000.2.3.4.5"] {
-            assert_eq!(Token::read(wrong).map_err(|error| error.code()), Err(ErrorCode::InvalidArgument), "{wrong}");
+        for invalid in ["", "1.2.3.4", "1.2.3.4.5.6", "1.2.3.4.x", "100000000.2.3.4.5"] {
+            assert_eq!(Token::read(invalid).map_err(|error| error.code()), Err(ErrorCode::InvalidArgument), "{invalid}");
         }
     }
 

@@ -20,17 +20,17 @@ use weft_proto::v1::health_check::Kind;
 
 use super::thrift;
 
-/// What clients of HTTP/2 say first: the preface, and SETTINGS that change nothing. Source: RFC 9113 §3.4.
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The type of the frame that a server answers with.
+/// The HTTP/2 client preface, followed by an empty SETTINGS frame. Source: RFC 9113 §3.4.
+const GREETING/*=>HTTP2_PREFACE*/: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The frame type with which an HTTP/2 server responds.
 const SETTINGS: u8 = 4;
-/// How long that may take.
-const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for the preface exchange.
+const GREETING_TIMEOUT/*=>PREFACE_TIMEOUT*/: Duration = Duration::from_millis(500);
 
-/// Checks an instance as its record says, within its own timeout.
+/// Runs the health check that an instance's record configures, with its timeout.
 ///
 /// # Errors
-/// One sentence: why it may not be called.
+/// A one-sentence reason why the instance is unhealthy.
 pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord) -> Result<(), String> {
     let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), speaks(record)).await?.io) };
     if let Some(Kind::ThriftMethod(_)) = kind(record) {
@@ -40,11 +40,11 @@ pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord) -> Result<()
     over(connecting, record).await
 }
 
-/// What a person should know of an instance that has passed its check: that it does not speak what its service's name says, and what
-/// to write in place of that.
-pub(super) async fn misnamed(dialer: &Dialer, record: &InstanceRecord) -> Option<String> {
+/// Returns a hint for the user if a healthy instance of a gRPC service does not use HTTP/2, which suggests that the
+/// service's name lacks a prefix.
+pub(super) async fn misnamed/*=>protocol_mismatch_hint*/(dialer: &Dialer, record: &InstanceRecord) -> Option<String> {
     let service = &record.service;
-    // A check by gRPC has seen that it speaks it.
+    // A passed gRPC check already proves that the instance uses HTTP/2.
     if !names::is_grpc(service) || matches!(kind(record), Some(Kind::GrpcService(_))) {
         return None;
     }
@@ -58,8 +58,8 @@ pub(super) async fn misnamed(dialer: &Dialer, record: &InstanceRecord) -> Option
     })
 }
 
-/// Whether the other end speaks HTTP/2.
-async fn greets(mut io: Box<dyn Io>) -> Result<bool, String> {
+/// Whether the server responds to the HTTP/2 preface with SETTINGS.
+async fn greets/*=>responds_to_preface*/(mut io: Box<dyn Io>) -> Result<bool, String> {
     let mut head = [0; 9];
     let exchange = async {
         io.write_all(GREETING).await?;
@@ -70,7 +70,7 @@ async fn greets(mut io: Box<dyn Io>) -> Result<bool, String> {
     Ok(head[3] == SETTINGS)
 }
 
-fn speaks(record: &InstanceRecord) -> AppProtocol {
+fn speaks/*=>app_protocol*/(record: &InstanceRecord) -> AppProtocol {
     match kind(record) {
         Some(Kind::HttpPath(_)) => AppProtocol::Http1,
         Some(Kind::ThriftMethod(_)) => AppProtocol::Other,
@@ -84,14 +84,14 @@ fn kind(record: &InstanceRecord) -> Option<&Kind> {
     record.check.as_ref().and_then(|check| check.kind.as_ref())
 }
 
-async fn over(
+async fn over/*=>check_over*/(
     connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
     record: &InstanceRecord,
 ) -> Result<(), String> {
     let timeout_ms = record.check.as_ref().map_or(CHECK_TIMEOUT_MS_DEFAULT, |check| check.timeout_ms);
     let timeout = Duration::from_millis(timeout_ms.into());
-    let late = |_| Err(format!("no response within {timeout_ms} ms"));
-    tokio::time::timeout(timeout, attempt(connecting, record)).await.unwrap_or_else(late)
+    let timed_out = |_| Err(format!("no response within {timeout_ms} ms"));
+    tokio::time::timeout(timeout, attempt(connecting, record)).await.unwrap_or_else(timed_out)
 }
 
 async fn attempt(
@@ -107,13 +107,13 @@ async fn attempt(
     }
 }
 
-/// grpc.health.v1.Health/Check.
+/// Calls `grpc.health.v1.Health/Check`.
 async fn grpc(io: Box<dyn Io>, record: &InstanceRecord, service: &str) -> Result<(), String> {
-    let said = |scheme: &str| format!("{scheme}://{}", record.address);
-    let mut endpoint = Channel::from_shared(said("http")).map_err(|error| error.to_string())?;
+    let uri = |scheme: &str| format!("{scheme}://{}", record.address);
+    let mut endpoint = Channel::from_shared(uri("http")).map_err(|error| error.to_string())?;
     if record.tls {
-        // What is spoken over the connection is HTTP/2 either way; this is what requests say of themselves.
-        endpoint = endpoint.origin(said("https").parse().map_err(|error: InvalidUri| error.to_string())?);
+        // The connection already has TLS. This only sets the scheme of the requests.
+        endpoint = endpoint.origin(uri("https").parse().map_err(|error: InvalidUri| error.to_string())?);
     }
     let mut io = Some(TokioIo::new(io));
     let once = tower::service_fn(move |_| {
@@ -122,16 +122,16 @@ async fn grpc(io: Box<dyn Io>, record: &InstanceRecord, service: &str) -> Result
     });
     let channel = endpoint.connect_with_connector(once).await.map_err(|error| format!("HTTP/2: {error}"))?;
     let request = HealthCheckRequest { service: service.to_owned() };
-    let answer = HealthClient::new(channel).check(request).await;
-    let answer = answer
+    let response = HealthClient::new(channel).check(request).await;
+    let response = response
         .map_err(|refusal| format!("grpc.health.v1.Health failed with {:?}: {}", refusal.code(), refusal.message()))?;
-    match answer.into_inner().status() {
+    match response.into_inner().status() {
         ServingStatus::Serving => Ok(()),
         other => Err(format!("grpc.health.v1.Health returned {}", other.as_str_name())),
     }
 }
 
-/// GET of a path over HTTP/1.1.
+/// Sends a GET for `path` over HTTP/1.1.
 async fn http(io: Box<dyn Io>, record: &InstanceRecord, path: &str) -> Result<(), String> {
     let request = http::Request::get(path)
         .header(http::header::HOST, &record.address)
@@ -141,14 +141,14 @@ async fn http(io: Box<dyn Io>, record: &InstanceRecord, path: &str) -> Result<()
         .map_err(|error| error.to_string())?;
     let broken = |error: hyper::Error| format!("HTTP/1.1: {error}");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(broken)?;
-    let mut answer = std::pin::pin!(sender.send_request(request));
-    let answer = tokio::select! {
+    let mut response = std::pin::pin!(sender.send_request(request));
+    let response = tokio::select! {
         biased;
-        answer = &mut answer => answer,
-        // The answer may have come with the end.
-        _ = connection => answer.await,
+        response = &mut response => response,
+        // The response may have arrived just before the connection closed.
+        _ = connection => response.await,
     };
-    let status = answer.map_err(broken)?.status();
+    let status = response.map_err(broken)?.status();
     if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("GET {path} returned {status}")) }
 }
 

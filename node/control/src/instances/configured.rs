@@ -9,12 +9,13 @@ use weft_proto::v1::Retry;
 
 use super::InstanceManager;
 
-/// Between two tries.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// The largest file of certificates.
+/// Delay between attempts.
+const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_secs(1);
+/// Maximum size of a CA file.
 const CA_BYTES_MAX: u64 = 64 << 10;
 
-/// Registers an instance as soon as the registry takes it. `tls_ca`: a PEM file for it, or empty.
+/// Registers an instance, and retries until the registry accepts or permanently rejects it. `tls_ca` is its CA's PEM
+/// file, or empty.
 pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, tls_ca: PathBuf) {
     let inner = &instances.inner;
     inner.registry.ready().await;
@@ -40,7 +41,7 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
                 let error = refusal.message;
                 return tracing::error!(service, error, "cannot register an instance from the configuration");
             }
-            Err(refusal) => tracing::debug!(service, error = refusal.message, "registers an instance again"),
+            Err(refusal) => tracing::debug!(service, error = refusal.message, "cannot register an instance; will retry"),
         }
         tokio::time::sleep(AGAIN_AFTER).await;
     }

@@ -41,22 +41,23 @@ pub use metrics::InstanceMetrics;
 
 use watch::{Message, Watch};
 
-/// How long a registration or its end may take, failovers of the registry included.
+/// Timeout for registering or deregistering an instance, including registry failovers.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the name in an instance's address may take to be looked up when it is registered.
+/// Timeout for resolving an instance's host name at registration.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an instance's home may take to answer a renewal.
+/// Timeout for a lease renewal at the instance's home node.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the instances of one home may take to get another.
+/// Timeout for moving the instances of one home node to others.
 const REHOME_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause after a re-homing that the registry did not take.
+/// Delay after a failed attempt to move instances.
 const REHOME_PAUSE: Duration = Duration::from_millis(500);
-/// Instances of one command that gives new homes.
+/// Maximum number of instances that one registry command moves.
 const REHOMED_MAX: usize = 1_000;
-/// Renewals, and results of checks, that wait for the task that decides.
+/// Capacity of the monitor task's queue of renewals and check results.
 const MESSAGES_MAX: usize = 1_024;
-/// Instances that calls have found fault with and that are not looked at yet; more are left to their checks.
-const DOUBTS_MAX: usize = 10_000;
+/// Maximum number of instances queued for an immediate check after a failed call. Further ones wait for their regular
+/// check.
+const DOUBTS_MAX/*=>URGENT_CHECKS_MAX*/: usize = 10_000;
 
 /// Manages service instances on this node. Cheap to clone.
 #[derive(Clone)]
@@ -76,13 +77,13 @@ struct Inner {
     metrics: InstanceMetrics,
     messages: mpsc::Sender<Message>,
     registrations: Semaphore,
-    doubts: Mutex<BTreeSet<InstanceId>>,
-    doubted: Notify,
+    doubts/*=>urgent_checks*/: Mutex<BTreeSet<InstanceId>>,
+    doubted/*=>urgent_check_requested*/: Notify,
     leaving: AtomicBool,
 }
 
 impl Inner {
-    fn take_doubts(&self) -> BTreeSet<InstanceId> {
+    fn take_doubts/*=>take_urgent_checks*/(&self) -> BTreeSet<InstanceId> {
         std::mem::take(&mut *self.doubts.lock())
     }
 }
@@ -139,8 +140,8 @@ impl InstanceManager {
     /// The instance is checked immediately, and one failed check removes it from the load-balancing pool.
     pub fn failed(&self, id: InstanceId, reason: &str) {
         let inner = &self.inner;
-        let mut doubts = inner.doubts.lock();
-        if doubts.len() < DOUBTS_MAX && doubts.insert(id) {
+        let mut urgent = inner.doubts.lock();
+        if urgent.len() < DOUBTS_MAX && urgent.insert(id) {
             tracing::debug!(instance = %id, reason, "a call could not reach an instance");
             inner.metrics.doubts.inc();
             inner.doubted.notify_one();
@@ -175,9 +176,9 @@ impl InstanceManager {
         home: fn(&ClusterView, &InstanceRecord) -> NodeId,
     ) -> Result<InstanceRecord, v1::Error> {
         let inner = &self.inner;
-        let _turn = inner.registrations.acquire().await.expect("nobody closes this semaphore");
+        let _permit = inner.registrations.acquire().await.expect("the semaphore is never closed");
         let instance = put.instance.get_or_insert_default();
-        // The registry fills these in; the check looks at them before.
+        // The registry sets this field too, but the health check needs it first.
         instance.service = put.service.clone();
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
@@ -207,7 +208,8 @@ impl InstanceManager {
         }
     }
 
-    /// Refuses an address at which a node is known to answer. One that cannot be looked up says so by its health.
+    /// Rejects an address that belongs to a Weft node. An address that cannot be resolved passes, and then fails its
+    /// health check.
     async fn check_address(&self, address: &str) -> Result<(), v1::Error> {
         let inner = &self.inner;
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, inner.host.resolve(address)).await;
@@ -231,7 +233,7 @@ impl InstanceManager {
         let known = inner.registry.state().instance(id).cloned();
         let known = match known {
             Some(known) => Some(known),
-            // It may be newer than this node's copy.
+            // The instance may be newer than this node's copy of the registry.
             None => inner.registry.read(RENEW_TIMEOUT).await?.instance(id).cloned(),
         };
         let instance = known.ok_or_else(|| gone(id))?;
@@ -240,9 +242,9 @@ impl InstanceManager {
             return Ok(instance.ttl_ms);
         }
         let renew = RenewLease { instance: id.0, caller: caller.to_wire() };
-        let answer = inner.links.ask(NodeId(instance.home), Request::RenewLease(renew), RENEW_TIMEOUT).await;
+        let response = inner.links.ask(NodeId(instance.home), Request::RenewLease(renew), RENEW_TIMEOUT).await;
         let silent = |why: String| error(ErrorCode::NoOwner, format!("the home node of instance {id}: {why}"));
-        match answer.map_err(|lost| silent(lost.to_string()))? {
+        match response.map_err(|lost| silent(lost.to_string()))? {
             Some(Response::Done(_)) => Ok(instance.ttl_ms),
             Some(Response::Error(refusal)) => Err(refusal),
             _ => Err(silent("its response is malformed".into())),
@@ -255,17 +257,17 @@ impl InstanceManager {
     /// `NOT_FOUND` if the instance does not exist or its lease has expired. `NO_OWNER` if it has moved to another home node.
     pub async fn renew_here(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
         let inner = &self.inner;
-        tracing::trace!(%caller, instance = %id, "a lease is renewed");
+        tracing::trace!(%caller, instance = %id, "renewing a lease");
         let moved = || error(ErrorCode::NoOwner, format!("instance {id} has moved to another home node"));
         match inner.registry.state().instance(id) {
             None => return Err(gone(id)),
             Some(instance) if instance.home != inner.me.0 => return Err(moved()),
             Some(_) => {}
         }
-        let (answer, kept) = oneshot::channel();
-        // If the task has ended the node stops, and the instance moves on.
-        inner.messages.send(Message::Renew(id, answer)).await.map_err(|_| moved())?;
-        if kept.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
+        let (reply, renewed) = oneshot::channel();
+        // The monitor task ends only at shutdown, and then the instance moves to another node.
+        inner.messages.send(Message::Renew(id, reply)).await.map_err(|_| moved())?;
+        if renewed.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
     }
 
     /// Removes an instance from the registry.
@@ -315,13 +317,13 @@ impl InstanceManager {
         }
     }
 
-    /// Gives instances of `from` new homes; false if that was not possible now.
+    /// Moves instances from node `from` to new home nodes. Returns false, after a pause, if none could be moved.
     async fn rehome(&self, from: NodeId, instances: &[InstanceId]) -> bool {
         let inner = &self.inner;
         let view = inner.registry.view().borrow().clone();
         let state = inner.registry.state();
-        let theirs = instances.iter().filter_map(|id| state.instance(*id)).filter(|instance| instance.home == from.0);
-        let rehomed = home::rehome(&view, from, theirs.map(AsRef::as_ref));
+        let affected = instances.iter().filter_map(|id| state.instance(*id)).filter(|instance| instance.home == from.0);
+        let rehomed = home::rehome(&view, from, affected.map(AsRef::as_ref));
         let count = rehomed.len();
         if count > 0 {
             let command = Command::RehomeInstances(RehomeInstances { from: from.0, rehomed });
@@ -340,7 +342,7 @@ impl InstanceManager {
         false
     }
 
-    /// Runs a command and waits until this node's own copy has it, so that the next request here sees it.
+    /// Commits a command and waits until this node has applied it, so that the next request here sees the change.
     async fn change(&self, caller: &Caller, command: Command, timeout: Duration) -> Result<Outcome, v1::Error> {
         let registry = &self.inner.registry;
         let outcome = registry.propose(caller, registry::command(command), timeout).await?;

@@ -17,21 +17,21 @@ use weft_proto::v1::ErrorCode;
 
 use super::{InstanceManager, check};
 
-/// How often homes that have ended are looked for, beside every change of the view.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long the registry may take for a flip, or for the end of a lease.
+/// Interval between checks for dead home nodes, in addition to the check on each view change.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_secs(1);
+/// Timeout for writing a health change or a lease expiry to the registry.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the task is told.
-pub(super) enum Message {
+/// A message for the monitor task.
+pub(super) enum Message/*=>MonitorMessage*/ {
     Input(Input),
-    /// Answered with whether the lease is kept.
+    /// Renews a lease. The reply is false if the lease has already expired.
     Renew(InstanceId, oneshot::Sender<bool>),
-    /// The instances of a home that has ended have new ones, or it is to be tried again.
+    /// An attempt to move the instances of this dead home node has finished, successfully or not.
     Rehomed(NodeId),
 }
 
-pub(super) struct Watch {
+pub(super) struct Watch/*=>InstanceMonitor*/ {
     instances: InstanceManager,
     home: Home,
     homes: Homes,
@@ -60,11 +60,11 @@ impl Watch {
         }
     }
 
-    /// Runs for as long as the node does.
+    /// Runs until the node stops.
     pub(super) async fn run(mut self, mut messages: mpsc::Receiver<Message>) {
         let inner = self.instances.inner.clone();
         let mut states = inner.registry.states();
-        let mut look = interval(LOOK_EVERY);
+        let mut poll = interval(LOOK_EVERY);
         loop {
             let due = self.home.next_deadline();
             let due = async {
@@ -79,15 +79,16 @@ impl Watch {
                 changed = self.view.changed() => if changed.is_err() { return } else { None },
                 () = inner.doubted.notified() => None,
                 message = messages.recv() => if message.is_none() { return } else { message },
-                _ = look.tick() => None,
+                _ = poll.tick() => None,
                 () = due => None,
             };
-            // What the registry says comes first: an answer to a write is never older than what it wrote.
+            // Apply the registry's state first, so that the state machine sees a write's effect before its
+            // confirmation.
             let state = states.borrow_and_update().clone();
             self.follow(state);
             match message {
                 Some(Message::Input(input)) => self.tell(input),
-                Some(Message::Renew(id, answer)) => drop(answer.send(self.home.renew(now(), id))),
+                Some(Message::Renew(id, reply)) => drop(reply.send(self.home.renew(now(), id))),
                 Some(Message::Rehomed(home)) => drop(self.rehoming.remove(&home)),
                 None => {}
             }
@@ -101,11 +102,11 @@ impl Watch {
         }
     }
 
-    fn tell(&mut self, input: Input) {
+    fn tell/*=>handle*/(&mut self, input: Input) {
         self.home.handle(now(), input, &mut self.effects);
     }
 
-    /// Takes in what the registry says of instances.
+    /// Passes the instance changes in a new registry state to the state machines.
     fn follow(&mut self, state: Arc<State>) {
         let seen = std::mem::replace(&mut self.seen, state.clone());
         let me = self.instances.inner.me;
@@ -123,7 +124,7 @@ impl Watch {
         }
     }
 
-    /// Where this node leads the registry: gives instances of homes that have ended new ones.
+    /// If this node leads the registry, moves the instances of dead home nodes to new ones.
     fn rehome(&mut self) {
         let inner = &self.instances.inner;
         if !inner.registry.acting() {
@@ -161,7 +162,7 @@ impl Watch {
         inner.tasks.clone().spawn("instance check", async move {
             let result = match &record {
                 Some(record) => check::check(&inner.dialer, record).await,
-                // It went in the same turn; its check counts all the same.
+                // The instance was removed in the same turn. The state machine still expects a result for the check.
                 None => Ok(()),
             };
             inner.metrics.checks.inc();
@@ -185,7 +186,7 @@ impl Watch {
         inner.tasks.clone().spawn("instance flips", async move {
             let count = flips.len() as u64;
             let command = Command::InstanceHealth(InstanceHealth { home: inner.me.0, flips });
-            let taken = match instances.change(&inner.registry.own(), command, WRITE_TIMEOUT).await {
+            let written = match instances.change(&inner.registry.own(), command, WRITE_TIMEOUT).await {
                 Ok(_) => true,
                 Err(refusal) => {
                     tracing::warn!(
@@ -195,8 +196,8 @@ impl Watch {
                     false
                 }
             };
-            inner.metrics.flips.inc_by(if taken { count } else { 0 });
-            let _ = inner.messages.send(Message::Input(Input::Written(taken))).await;
+            inner.metrics.flips.inc_by(if written { count } else { 0 });
+            let _ = inner.messages.send(Message::Input(Input::Written(written))).await;
         });
     }
 

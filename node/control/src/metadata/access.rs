@@ -15,8 +15,8 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{MetadataStore, unexpected};
 
-/// Before a node tells the registry again of its administrator's token.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Delay between attempts to store the administrator's token.
+const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_secs(1);
 
 /// Manages roles, grants, tokens and quotas. Cheap to clone.
 ///
@@ -150,21 +150,21 @@ impl AccessAdmin {
     /// Stores `token` and grants its principal the admin role, retrying until the registry accepts both.
     ///
     /// `node` is this node's identity. `settled` is cancelled on success or on a permanent rejection.
-    pub async fn keep_admin(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
+    pub async fn keep_admin/*=>install_admin_token*/(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
         let _ends = settled.clone().drop_guard();
         let grant = v1::Grant { role: ADMIN.into(), to: token.principal.clone() };
         loop {
-            let told = async {
+            let attempt = async {
                 self.grant(&node, grant.clone(), false).await?;
                 self.store.change(&node, Command::PutToken(PutToken { token: Some(token.clone()) })).await
             };
-            match told.await {
+            match attempt.await {
                 Ok(_) => return,
                 Err(refusal) if refusal.code() == ErrorCode::FeatureLevel => {
                     return tracing::warn!(reason = refusal.message, "access.admin_token_file has no effect");
                 }
                 Err(refusal) => {
-                    tracing::debug!(reason = refusal.message, "the administrator's token is told again");
+                    tracing::debug!(reason = refusal.message, "cannot store the administrator's token; will retry");
                     if refusal.retry() == v1::Retry::Never {
                         settled.cancel();
                     }
@@ -174,7 +174,7 @@ impl AccessAdmin {
         }
     }
 
-    fn may_look(&self, caller: &Caller) -> Result<(), v1::Error> {
+    fn may_look/*=>check_admin*/(&self, caller: &Caller) -> Result<(), v1::Error> {
         self.store.settled()?;
         self.store.check(caller, Permission::Admin, On::Cluster)
     }
@@ -187,12 +187,12 @@ pub fn new_token(host: &dyn Host) -> String {
     Token::write(host.random_id(), &secret)
 }
 
-/// When a token ends that is made now and good for so long; 0: never.
-fn end(host: &dyn Host, ttl_ms: u64) -> i64 {
+/// Returns the expiry time of a token created now with `ttl_ms`. 0 means that it never expires.
+fn end/*=>expiry_ms*/(host: &dyn Host, ttl_ms: u64) -> i64 {
     if ttl_ms == 0 { 0 } else { host.wall().0.saturating_add(i64::try_from(ttl_ms).unwrap_or(i64::MAX)) }
 }
 
-fn shown(record: &TokenRecord) -> v1::Token {
+fn shown/*=>public_token*/(record: &TokenRecord) -> v1::Token {
     let TokenRecord { id, principal, groups, created_ms, expires_ms, .. } = record.clone();
     v1::Token { id, principal, groups, created_ms, expires_ms }
 }

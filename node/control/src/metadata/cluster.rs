@@ -19,7 +19,7 @@ use super::topics::TopicAdmin;
 use super::traffic::TrafficAdmin;
 use super::{MetadataStore, unexpected};
 
-/// A plan for an older version of the shard table is made anew so often.
+/// Maximum number of attempts to plan, in case the shard table changes concurrently.
 const PLANS_MAX: usize = 5;
 
 /// The node operations that [`ClusterAdmin`] needs besides the registry.
@@ -98,7 +98,7 @@ impl ClusterAdmin {
     }
 
     /// Returns this node's view of the cluster, even if it has not caught up.
-    pub fn present(&self) -> Arc<ClusterView> {
+    pub fn present/*=>current_view*/(&self) -> Arc<ClusterView> {
         self.store.view()
     }
 
@@ -130,16 +130,16 @@ impl ClusterAdmin {
                 _ => Vec::new(),
             }
         };
-        let (told, service_states) = tokio::join!(self.backend.explain(request), service_states);
-        let mut told = told?;
-        told.now.extend(service_states);
+        let (response, service_states) = tokio::join!(self.backend.explain(request), service_states);
+        let mut response = response?;
+        response.now.extend(service_states);
         if let Some(event) = EventPlace::read(&request.about) {
             let name = event.topic.to_owned();
             let namespace = request.namespace.clone();
             let topic = self.topics.describe(caller, v1::DescribeTopicRequest { name, namespace }).await?;
-            told.now = [event.now(&topic), told.now].concat();
+            response.now = [event.now(&topic), response.now].concat();
         }
-        Ok(told)
+        Ok(response)
     }
 
     /// Streams the live members, initially and after each change, and ends with an error if the caller loses access.
@@ -163,7 +163,8 @@ impl ClusterAdmin {
     pub async fn transfer(&self, caller: &Caller, shard: ShardId, name: &str) -> Result<Epoch, v1::Error> {
         let view = self.view()?;
         let node = operate::may_transfer(&view, shard, name)?;
-        // Noted first: who owns it now would take it back from a node that is not the preferred one.
+        // Set the preference first, because the current leader would take the shard back from a node that is not
+        // preferred.
         self.store.change(caller, Command::PreferLeader(PreferLeader { shard: shard.0, node: node.0 })).await?;
         match self.store.view().owner_of_shard(shard).filter(|owner| owner.node == node) {
             Some(owner) => Ok(owner.epoch),
@@ -204,7 +205,7 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard table changed during each of 5 attempts.
-    pub async fn spread(&self, caller: &Caller) -> Result<usize, v1::Error> {
+    pub async fn spread/*=>balance_leaders*/(&self, caller: &Caller) -> Result<usize, v1::Error> {
         let mut refused = None;
         for _ in 0..PLANS_MAX {
             let view = self.view()?;

@@ -109,10 +109,10 @@ impl HandlerAdmin {
         let stats = self.handlers.stats().await;
         let view = self.store.view();
         let listed = registry.handled_groups().filter_map(|(group, handler)| {
-            let of = registry.topic_by_id(TopicId(group.topic))?;
-            let meant =
-                of.namespace == names::namespace_or_default(&namespace) && (topic.is_empty() || of.name == topic);
-            meant.then(|| seen_by(caller, &view, of, shown(of, group, handler, stats.get(&GroupId(group.id)))))
+            let record = registry.topic_by_id(TopicId(group.topic))?;
+            let is_requested =
+                record.namespace == names::namespace_or_default(&namespace) && (topic.is_empty() || record.name == topic);
+            is_requested.then(|| seen_by(caller, &view, record, shown(record, group, handler, stats.get(&GroupId(group.id)))))
         });
         let mut listed: Vec<v1::Handler> = listed.collect();
         listed.sort_by(|one, other| (&one.topic, &one.group).cmp(&(&other.topic, &other.group)));
@@ -134,8 +134,8 @@ impl HandlerAdmin {
     }
 }
 
-/// How a handler does that nobody has called yet.
-fn fresh(now_ms: i64) -> HandlerStat {
+/// Returns the status of a handler that has not been called yet.
+fn fresh/*=>initial_stat*/(now_ms: i64) -> HandlerStat {
     let problem = "the handler was just bound and has not been called yet".to_owned();
     HandlerStat { state: v1::HandlerState::Waiting.into(), problem, since_ms: now_ms, ..HandlerStat::default() }
 }
@@ -156,15 +156,15 @@ pub fn handler_record(service: String, method: String, structured: bool) -> Resu
     Ok(handler)
 }
 
-/// What a caller is told of a handler. The URL of a webhook may hold a key: whoever may choose it sees all of it.
-fn seen_by(caller: &Caller, view: &ClusterView, topic: &TopicRecord, handler: v1::Handler) -> v1::Handler {
+/// Redacts a webhook's URL, which may contain a secret, unless the caller may bind the topic's handlers.
+fn seen_by/*=>redact_for*/(caller: &Caller, view: &ClusterView, topic: &TopicRecord, handler: v1::Handler) -> v1::Handler {
     match access::check(view, caller, Permission::Admin, On::Topic(&topic.namespace, &topic.name)) {
         Ok(()) => handler,
         Err(_) => v1::Handler { service: shown_url(&handler.service), ..handler },
     }
 }
 
-fn shown(topic: &TopicRecord, group: &GroupRecord, handler: &HandlerRecord, stat: Option<&HandlerStat>) -> v1::Handler {
+fn shown/*=>public_handler*/(topic: &TopicRecord, group: &GroupRecord, handler: &HandlerRecord, stat: Option<&HandlerStat>) -> v1::Handler {
     let HandlerStat { state, problem, since_ms, .. } = stat.cloned().unwrap_or_default();
     v1::Handler {
         topic: topic.name.clone(),
@@ -184,19 +184,19 @@ mod tests {
     use crate::metadata::testing::FakeRegistry;
 
     #[test]
-    fn keys_of_webhooks_are_for_those_who_may_bind_them() {
+    fn redacts_webhook_url_without_admin_permission() {
         let fake = FakeRegistry::founded();
         let topic = TopicRecord { namespace: "default".into(), name: "orders".into(), ..TopicRecord::default() };
         let seen = |caller: &Caller, service: &str| {
             let handler = v1::Handler { service: service.into(), ..v1::Handler::default() };
             seen_by(caller, &fake.view.borrow(), &topic, handler).service
         };
-        let anybody = Caller::anonymous();
+        let anonymous = Caller::anonymous();
         let url = "https://shop.example/events?key=5ec2e7";
-        assert_eq!(seen(&anybody, url), url, "access is not enforced");
+        assert_eq!(seen(&anonymous, url), url, "access is not enforced");
         fake.change(|view| view.enforces_access = true);
-        assert_eq!(seen(&anybody, url), "https://shop.example/events?(left out)");
-        assert_eq!(seen(&anybody, "shop.Billing"), "shop.Billing");
+        assert_eq!(seen(&anonymous, url), "https://shop.example/events?(left out)");
+        assert_eq!(seen(&anonymous, "shop.Billing"), "shop.Billing");
         assert_eq!(seen(&Caller::node("n1"), url), url);
     }
 }

@@ -35,9 +35,9 @@ use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome};
 use weft_proto::v1::{self, ErrorCode, Permission};
 use weft_registry::RegistryHandle;
 
-/// How long a change of the registry may take, failover included.
+/// Timeout for a registry change, including failovers.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a read waits for the registry's leader before it does without.
+/// Timeout for a read from the registry's leader, after which `newest` falls back to the local state.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The registry operations that [`MetadataStore`] needs.
@@ -98,7 +98,7 @@ impl MetadataStore {
         self.view.borrow().clone()
     }
 
-    /// The same, and its changes.
+    /// Returns a receiver for view changes.
     pub(crate) fn views(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.view.clone()
     }
@@ -120,13 +120,13 @@ impl MetadataStore {
     }
 
     /// Audits a denial that another component returned.
-    fn noted(&self, caller: &Caller, what: &str, failure: &v1::Error) {
+    fn noted/*=>audit_denial*/(&self, caller: &Caller, action: &str, failure: &v1::Error) {
         if is_refusal(failure) {
-            self.audit.note(caller, what, String::new, Some(failure));
+            self.audit.note(caller, action, String::new, Some(failure));
         }
     }
 
-    /// The same as `check` for a change of the registry.
+    /// Authorizes a registry command.
     async fn check_change(&self, caller: &Caller, command: &Command) -> Result<(), v1::Error> {
         let view = self.view();
         if view.is_open() {
@@ -134,7 +134,7 @@ impl MetadataStore {
         }
         let mut registry = view.registry.clone();
         if rules::needs(&registry, command).is_none() {
-            // It may be about what is new.
+            // The command may refer to an object that is newer than this node's copy of the registry.
             registry = self.newest().await;
         }
         let missing = || error(ErrorCode::NotFound, "the object of this request no longer exists");
@@ -153,15 +153,15 @@ impl MetadataStore {
         if !self.audit.follows(caller) {
             return self.run(caller, command).await;
         }
-        // Written before: what is deleted has no name afterwards.
+        // Describe the object first, because a deleted one has no name afterwards.
         let registry = self.view().registry.clone();
-        let what = rules::deed(&command);
+        let action = rules::deed(&command);
         let on = rules::object(&registry, &command);
         let is_administration = rules::needs(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
         let changed = self.run(caller, command).await;
         let failure = changed.as_ref().err();
         if is_administration || failure.is_some_and(is_refusal) {
-            self.audit.note(caller, what, || on, failure);
+            self.audit.note(caller, action, || on, failure);
         }
         changed
     }
@@ -206,7 +206,7 @@ impl MetadataStore {
     }
 }
 
-/// The outcome of another command.
+/// The error for a registry outcome that does not match its command.
 fn unexpected() -> v1::Error {
     error(ErrorCode::Internal, "the registry's response does not match the command")
 }
@@ -220,14 +220,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_group_parks_events_in_the_audit() {
+    async fn rejects_audit_topic_as_dead_letter_topic() {
         let fake = FakeRegistry::founded();
         let name = "orders".to_owned();
         let event_bytes_max = 1 << 20;
         fake.run(Command::CreateTopic(CreateTopic { name, partitions: 1, event_bytes_max, ..CreateTopic::default() }));
         fake.change(|view| view.audit_topic = "audit".into());
         let store = fake.store();
-        let anybody = Caller::anonymous();
+        let caller = Caller::anonymous();
         let parking = |name: &str| {
             let settings = GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() };
             Command::CreateGroup(CreateGroup {
@@ -238,8 +238,8 @@ mod tests {
                 ack_deadline_ms: 0,
             })
         };
-        let refused = store.change(&anybody, parking("audit")).await.expect_err("its events would be there");
+        let refused = store.change(&caller, parking("audit")).await.expect_err("the audit topic is protected");
         assert_eq!(refused.code(), ErrorCode::PermissionDenied, "{}", refused.message);
-        store.change(&anybody, parking("parked")).await.expect("any other topic will do");
+        store.change(&caller, parking("parked")).await.expect("any other topic will do");
     }
 }

@@ -65,7 +65,7 @@ impl OwnershipAdmin {
         request: &v1::WatchSlotsRequest,
     ) -> Result<BoxStream<'static, Result<v1::SlotsUpdate, v1::Error>>, v1::Error> {
         self.store.settled()?;
-        // A client that reconnects must not be told of slots that it has already lost.
+        // Read the latest state, so that a reconnecting client is not sent slots that it has already lost.
         let registry = self.store.read().await?;
         let instance = find_instance(&registry, request)?.clone();
         let store = self.store.clone();

@@ -20,7 +20,7 @@ use weft_proto::v1::{self, ErrorCode, Permission, publish_result};
 
 use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 
-/// How long a description waits for the owner of the schedule's partition before it does without.
+/// Timeout for the leader of a schedule's partition, after which the description omits the progress.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Manages schedules and tickets. Cheap to clone.
@@ -117,9 +117,9 @@ impl ScheduleAdmin {
         request: v1::ScheduleRequest,
     ) -> Result<v1::ScheduleDescription, v1::Error> {
         self.store.settled()?;
-        let (record, place) = self.find(&request).await?;
-        let stats = self.forward.stats(caller, &[place], None, STATS_TIMEOUT).await;
-        // A shard that has not heard of the schedule yet has published none of its ticks.
+        let (record, partition) = self.find(&request).await?;
+        let stats = self.forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
+        // A shard that does not have the schedule yet has published none of its ticks.
         let progress = stats.first().map(|stat| {
             let found = stat.schedules.iter().find(|progress| progress.schedule == record.id);
             found.map_or((0, 0), |progress| (progress.ticks, progress.last_ms))
@@ -127,7 +127,7 @@ impl ScheduleAdmin {
         let last_ms = progress.map_or(0, |(_, last_ms)| last_ms);
         let next = checks::plan(&record)?.next(Millis(last_ms), self.host.wall());
         Ok(v1::ScheduleDescription {
-            partition: place.index,
+            partition: partition.index,
             next_ms: next.map(|next| next.0),
             ticks: progress.map(|(ticks, _)| ticks),
             last_ms,
@@ -162,8 +162,8 @@ impl ScheduleAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, or `NOT_FOUND`.
-    pub async fn ticket(&self, caller: &Caller, ask: v1::TicketRequest, cancel: bool) -> Result<v1::Ticket, v1::Error> {
-        let v1::TicketRequest { topic, namespace, partition, ticket } = ask;
+    pub async fn ticket(&self, caller: &Caller, request: v1::TicketRequest, cancel: bool) -> Result<v1::Ticket, v1::Error> {
+        let v1::TicketRequest { topic, namespace, partition, ticket } = request;
         if cancel {
             self.store.check(caller, Permission::Publish, On::Topic(&namespace, &topic))?;
         }
@@ -172,11 +172,11 @@ impl ScheduleAdmin {
             let message = format!("partition {partition} does not exist: the topic's partition count is {partitions}");
             return Err(error(ErrorCode::UnknownPartition, message));
         }
-        let ask = AskTicket { topic, partition, ticket, cancel, caller: None };
-        self.forward.ticket(caller, ask, CHANGE_TIMEOUT).await
+        let query = AskTicket { topic, partition, ticket, cancel, caller: None };
+        self.forward.ticket(caller, query, CHANGE_TIMEOUT).await
     }
 
-    /// A schedule, and how many partitions its topic has.
+    /// Returns a schedule and the partition that it publishes to.
     async fn find(&self, request: &v1::ScheduleRequest) -> Result<(ScheduleRecord, PartitionId), v1::Error> {
         let v1::ScheduleRequest { name, namespace } = request;
         checks::name("schedule", name)?;
@@ -188,7 +188,7 @@ impl ScheduleAdmin {
         found.map(|(record, topic)| (record.clone(), place_of(record, topic))).ok_or_else(unknown)
     }
 
-    /// A topic's id, largest event and partitions.
+    /// Returns a topic's ID, `event_bytes_max` and partition count.
     async fn topic(&self, namespace: &str, name: &str) -> Result<(u32, u32, u32), v1::Error> {
         checks::topic(namespace, name)?;
         let registry = self.store.with(|registry| registry.topic(namespace, name).is_some()).await?;
@@ -198,8 +198,8 @@ impl ScheduleAdmin {
     }
 }
 
-/// What a caller is told of a schedule: its event only if it may read or write those of the topic.
-fn seen_by(caller: &Caller, view: &ClusterView, schedule: v1::Schedule) -> v1::Schedule {
+/// Removes a schedule's event unless the caller may publish or subscribe to its topic.
+fn seen_by/*=>redact_for*/(caller: &Caller, view: &ClusterView, schedule: v1::Schedule) -> v1::Schedule {
     let may = |wants| access::check(view, caller, wants, On::Topic(&schedule.namespace, &schedule.topic)).is_ok();
     if may(Permission::Subscribe) || may(Permission::Publish) {
         schedule
@@ -214,7 +214,7 @@ mod tests {
     use crate::metadata::testing::FakeRegistry;
 
     #[test]
-    fn the_event_of_a_schedule_is_for_those_who_may_have_the_events_of_its_topic() {
+    fn hides_schedule_event_without_topic_permission() {
         let open = FakeRegistry::founded().store().view();
         let guarded = ClusterView { enforces_access: true, ..ClusterView::clone(&open) };
         let schedule = v1::Schedule { event: Some(v1::Event::default()), ..v1::Schedule::default() };

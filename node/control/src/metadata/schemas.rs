@@ -122,9 +122,9 @@ impl SchemaAdmin {
             Some(What::Definition(definition)) => self.judge(definition, versions, rule, SchemaOrigin::New).await?,
             Some(What::Event(event)) => {
                 let Some(newest) = versions.pop() else { return Ok(0) };
-                let turn = self.comparing.clone().lock_owned().await;
+                let guard = self.comparing.clone().lock_owned().await;
                 let checked = move || {
-                    let _turn = turn;
+                    let _guard = guard;
                     let schema = checks::schema(&newest.definition.unwrap_or_default());
                     let schema = schema.map_err(|fault| error(ErrorCode::FailedPrecondition, fault.to_string()))?;
                     checks::fits(&schema, version, &event)
@@ -142,22 +142,22 @@ impl SchemaAdmin {
     }
 
     /// Checks a new definition against the stored versions. The thread holds the lock, because it runs on if the client leaves.
-    async fn judge(
+    async fn judge/*=>check_compatible*/(
         &self,
         definition: SchemaDefinition,
         versions: Vec<SchemaVersion>,
         rule: Compatibility,
         origin: SchemaOrigin,
     ) -> Result<(), v1::Error> {
-        let turn = self.comparing.clone().lock_owned().await;
-        let judged = move || {
-            let _turn = turn;
+        let guard = self.comparing.clone().lock_owned().await;
+        let check = move || {
+            let _guard = guard;
             checks::next_schema(&definition, &versions, rule, origin)
         };
-        self.host.run_blocking(judged).await
+        self.host.run_blocking(check).await
     }
 
-    /// A topic and its schema, as new as the registry's leader has them.
+    /// Returns a topic and its schema from the latest registry state available.
     async fn find(&self, namespace: &str, name: &str) -> Result<(TopicRecord, Option<SchemaRecord>), v1::Error> {
         self.store.settled()?;
         checks::topic(namespace, name)?;
@@ -167,23 +167,23 @@ impl SchemaAdmin {
     }
 }
 
-/// The rule that is asked for, or else the topic's.
-fn rule(asked: i32, record: Option<&SchemaRecord>) -> Result<Compatibility, v1::Error> {
-    match Compatibility::try_from(asked) {
+/// Returns the requested compatibility rule. If none is specified, returns the topic's current rule, or `Backward`.
+fn rule(requested: i32, record: Option<&SchemaRecord>) -> Result<Compatibility, v1::Error> {
+    match Compatibility::try_from(requested) {
         Ok(Compatibility::Unspecified) => Ok(record.map_or(Compatibility::Backward, SchemaRecord::compatibility)),
         Ok(rule) => Ok(rule),
         Err(_) => {
-            let message = format!("compatibility is {asked}: use 1 (none), 2 (backward), 3 (forward) or 4 (full)");
+            let message = format!("compatibility is {requested}: use 1 (none), 2 (backward), 3 (forward) or 4 (full)");
             Err(error(ErrorCode::InvalidArgument, message))
         }
     }
 }
 
-fn none(topic: &TopicRecord) -> v1::Error {
+fn none/*=>no_schema*/(topic: &TopicRecord) -> v1::Error {
     error(ErrorCode::NotFound, format!("the topic {} has no schema", topic.name))
 }
 
-fn described(topic: &TopicRecord, record: &SchemaRecord, version: &SchemaVersion) -> v1::Schema {
+fn described/*=>public_schema*/(topic: &TopicRecord, record: &SchemaRecord, version: &SchemaVersion) -> v1::Schema {
     v1::Schema {
         topic: topic.name.clone(),
         namespace: topic.namespace.clone(),
@@ -195,8 +195,8 @@ fn described(topic: &TopicRecord, record: &SchemaRecord, version: &SchemaVersion
     }
 }
 
-/// What a definition is, and the name of its message or struct, without the rest.
-fn named(definition: SchemaDefinition) -> SchemaDefinition {
+/// Reduces a definition to its kind and the name of its message or struct.
+fn named/*=>summarize*/(definition: SchemaDefinition) -> SchemaDefinition {
     let kind = definition.kind.map(|kind| match kind {
         Kind::JsonSchema(_) => Kind::JsonSchema(String::new()),
         Kind::Protobuf(schema) => Kind::Protobuf(ProtobufSchema { message: schema.message, ..Default::default() }),

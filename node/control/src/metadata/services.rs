@@ -179,7 +179,7 @@ impl ServiceAdmin {
         Ok(known.record().descriptors.clone())
     }
 
-    /// Refuses a caller who may not register instances of the service that this one is of.
+    /// Checks that the caller may register instances of the service that instance `id` belongs to.
     async fn check_instance(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
         if !self.store.view().enforces_access {
             return Ok(());
@@ -190,7 +190,7 @@ impl ServiceAdmin {
         self.store.check(caller, Permission::Register, On::Service(namespace, service))
     }
 
-    /// The newest registry that can be had, with this node's view of the members.
+    /// Returns this node's view with the latest registry state available.
     async fn newest(&self) -> ClusterView {
         let registry = self.store.newest().await;
         ClusterView { registry, ..ClusterView::clone(&self.store.view()) }

@@ -23,23 +23,24 @@ use weft_proto::v1::{self, ErrorCode};
 
 use super::{MetadataStore, RegistryBackend};
 
-/// Runs commands at once.
+/// An in-memory registry that applies commands immediately.
 pub struct FakeRegistry {
     pub state: Mutex<State>,
     pub view: watch::Sender<Arc<ClusterView>>,
-    /// What every command is refused with.
+    /// If set, every command fails with this error.
     pub broken: Mutex<Option<v1::Error>>,
 }
 
 impl FakeRegistry {
-    /// An empty one in this view.
+    /// Creates an empty registry with the given view.
     pub fn new(view: ClusterView) -> Arc<FakeRegistry> {
         let view = watch::Sender::new(Arc::new(view));
         Arc::new(FakeRegistry { state: Mutex::default(), view, broken: Mutex::default() })
     }
 
-    /// Nodes 1 to 3 alive, four shards on all of them but the last, which is on 1 and 2; node 1 owns all.
-    pub fn founded() -> Arc<FakeRegistry> {
+    /// Creates a cluster of nodes 1 to 3 with four shards, all led by node 1. The last shard is on nodes 1 and 2, and
+    /// the others are on all three.
+    pub fn founded/*=>bootstrapped*/() -> Arc<FakeRegistry> {
         let fake = FakeRegistry::new(ClusterView {
             me: NodeId(1),
             registry: Arc::new(State::default()),
@@ -130,7 +131,7 @@ pub fn member(id: u64, name: &str, state: MemberState) -> Member {
     }
 }
 
-/// Serves on one end of a pipe in memory, and connects to the other.
+/// Serves `service` over an in-memory pipe, and returns a client channel to it.
 #[allow(clippy::disallowed_methods, reason = "a test has no Tasks")]
 pub async fn connect<S>(service: S) -> Channel
 where

@@ -30,13 +30,13 @@ use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 pub use groups::check_accept;
 use groups::{described_group, subscriber};
 
-/// How long a description waits for the owners of partitions before it does without.
+/// Timeout for partition leaders, after which a description omits their statistics.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Partitions whose owners are asked at once what they hold.
+/// Maximum number of partitions that `totals` queries.
 const TOTALS_OF_MAX: usize = 4_096;
-/// How long a creation waits until the owners have the partitions, and a change until they know it.
+/// How long creating or changing a topic waits for the partition leaders to apply it.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between two questions to the owners.
+/// Delay between queries to the leaders during that wait.
 const SETTLE_PAUSE: Duration = Duration::from_millis(20);
 
 type Stats = BTreeMap<u32, PartitionStat>;
@@ -204,13 +204,13 @@ impl TopicAdmin {
         Ok(self.store.newest().await.topics(namespace).map(topic).collect())
     }
 
-    /// Waits until the owners serve the partitions, and take events as large as the topic has, so that a publish that
-    /// follows need not. The topic is so in any case: a shard without an owner delays the answer, but does not turn it
-    /// into an error.
+    /// Waits until the leaders serve the topic's partitions with its current size limit, so that a subsequent publish
+    /// does not have to wait. The change is already committed, so a shard without a leader only delays the response and
+    /// never fails it.
     async fn await_owners(&self, caller: &Caller, record: &TopicRecord) {
         let mut missing = partitions(record);
         let is_behind = |stat: &PartitionStat| (1..record.event_bytes_max).contains(&stat.event_bytes_max);
-        let asked = async {
+        let applied = async {
             while !missing.is_empty() {
                 for stat in self.owners.stats(caller, &missing.clone(), SETTLE_TIMEOUT).await {
                     missing.retain(|partition| partition.index != stat.partition || is_behind(&stat));
@@ -220,7 +220,7 @@ impl TopicAdmin {
                 }
             }
         };
-        if tokio::time::timeout(SETTLE_TIMEOUT, asked).await.is_err() {
+        if tokio::time::timeout(SETTLE_TIMEOUT, applied).await.is_err() {
             tracing::warn!(topic = record.name, "some partition leaders have not applied the topic's settings yet");
         }
     }
@@ -259,11 +259,11 @@ impl TopicAdmin {
             let id = TopicId(topic.id);
             (0..topic.partitions).map(move |index| PartitionId { topic: id, index })
         };
-        let asked: Vec<PartitionId> = topics.iter().flat_map(of_topic).take(TOTALS_OF_MAX).collect();
-        self.owners.stats(caller, &asked, STATS_TIMEOUT).await
+        let partitions: Vec<PartitionId> = topics.iter().flat_map(of_topic).take(TOTALS_OF_MAX).collect();
+        self.owners.stats(caller, &partitions, STATS_TIMEOUT).await
     }
 
-    /// What the owners of a topic's partitions say, by partition.
+    /// Returns the leaders' statistics of a topic's partitions, by partition.
     async fn stats(&self, caller: &Caller, topic: &TopicRecord) -> Stats {
         let stats = self.owners.stats(caller, &partitions(topic), STATS_TIMEOUT).await;
         stats.into_iter().map(|stat| (stat.partition, stat)).collect()
@@ -295,7 +295,8 @@ pub(super) fn unknown_topic(namespace: &str, name: &str) -> v1::Error {
     error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{name}"))
 }
 
-/// Who observes a topic, and who has under a name: one subscriber is served by the owners of all its partitions.
+/// Lists a topic's connected observers, merged across the leaders that serve them, and the named observers seen
+/// earlier.
 fn observers(view: &ClusterView, registry: &State, topic: TopicId, stats: &Stats) -> Vec<v1::Observer> {
     let mut observers = BTreeMap::<u64, v1::Observer>::new();
     for stat in stats.values() {

@@ -62,7 +62,7 @@ impl TrafficAdmin {
         Ok(call_stats::report(&self.store.view().registry, &query, &request.subset_key, merged))
     }
 
-    /// Describes what is wrong with a service's calls, and with each of its instances.
+    /// Describes the problems of a service's calls and of each of its instances.
     pub(super) async fn states(&self, namespace: String, service: String) -> Vec<String> {
         let request = v1::GetTrafficRequest { namespace, service, ..v1::GetTrafficRequest::default() };
         let Some(traffic) = self.report(&request).await.unwrap_or_default().services.pop() else { return Vec::new() };

@@ -17,7 +17,7 @@ use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint, OpenConnection};
 
 use crate::handlers::HandlersConfig;
 
-/// How long it may take to open one: its name, TCP, TLS.
+/// Timeout for opening a connection, including DNS, TCP and TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens connections. Cheap to clone.
@@ -26,7 +26,7 @@ pub(super) struct Connector {
     host: Arc<dyn Host>,
     tls_ca: PathBuf,
     local: bool,
-    /// Speaks TLS. Made when the first webhook wants that: what a machine trusts is some 150 certificates.
+    /// The TLS dialer. Created for the first HTTPS webhook, because it loads the trust store of about 150 certificates.
     secure: Arc<OnceCell<Dialer>>,
 }
 
@@ -40,7 +40,7 @@ impl Connector {
     async fn open(&self, url: &str) -> Result<TokioIo<OpenConnection>, String> {
         let Webhook { tls, address } = Webhook::read(url)?;
         let Connection { io, remote } = self.host.connect_to(&address).await?;
-        // A name may lead anywhere, and elsewhere each time: what counts is where the connection has come to.
+        // Check the connected address instead of the name, because a name can resolve differently each time.
         if !self.local && is_local(remote) {
             return Err(format!("{remote} is a loopback or link-local address, but handlers.webhook_local is false"));
         }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_addresses_are_known_in_all_their_forms() {
+    fn recognizes_loopback_and_link_local_addresses() {
         for (address, local) in [
             ("127.0.0.2:80", true),
             ("169.254.169.254:80", true),

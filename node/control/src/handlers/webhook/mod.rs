@@ -35,12 +35,12 @@ use super::{HandlersConfig, WebhookValidator};
 use connection::Connector;
 pub use connection::roots;
 
-/// How long a webhook may take to say whether it takes events.
-const CONSENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the registry may take to end the binding of one that is gone.
+/// Timeout for the validation handshake.
+const CONSENT_TIMEOUT/*=>VALIDATION_TIMEOUT*/: Duration = Duration::from_secs(10);
+/// Timeout for unbinding a webhook that returned 410.
 const UNBIND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of an answer that are read: a longer one is no result.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of a response body. A longer one is not used as a result.
+const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 256 << 10;
 
 /// The HTTP client for webhooks. Cheap to clone.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ pub struct WebhookClient {
     host: Arc<dyn Host>,
     origin: Arc<str>,
     registry: RegistryHandle,
-    /// This node, which ends bindings to webhooks that are gone.
+    /// This node's identity, for unbinding webhooks that return 410.
     caller: Caller,
 }
 
@@ -72,17 +72,17 @@ impl WebhookClient {
         WebhookClient { client, host, origin: config.webhook_origin.as_str().into(), registry, caller }
     }
 
-    /// Asks a webhook whether it takes events from here: nobody is to be flooded who does not want it.
+    /// Runs the validation handshake, which ensures that events are sent only to a webhook that wants them.
     ///
     /// # Errors
-    /// It cannot be asked, or does not agree: one sentence.
+    /// A one-sentence reason if the webhook is unreachable or does not allow this origin.
     ///
     /// Source: the specification's §4, abuse protection.
-    async fn consent(&self, url: &str) -> Result<(), String> {
+    async fn consent/*=>validate*/(&self, url: &str) -> Result<(), String> {
         let Webhook { address, .. } = Webhook::read(url)?;
-        let request = request::consent(url, &self.origin).map_err(|wrong| wrong.to_string())?;
+        let request = request::consent(url, &self.origin).map_err(|error| error.to_string())?;
         let answer = self.exchange(&address, request, Instant::now() + CONSENT_TIMEOUT).await;
-        let answer = answer.map_err(|unheard| unheard.reason)?;
+        let answer = answer.map_err(|error| error.reason)?;
         if response::agrees(&answer, &self.origin) {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl WebhookClient {
     }
 
     /// Returns a validator that runs the handshake with this client.
-    pub fn asking(&self) -> WebhookValidator {
+    pub fn asking/*=>validator*/(&self) -> WebhookValidator {
         let webhooks = self.clone();
         Arc::new(move |url| {
             let webhooks = webhooks.clone();
@@ -103,15 +103,15 @@ impl WebhookClient {
         })
     }
 
-    /// Posts the event of an invocation, as part of `trace`. A webhook that is gone for good is not called for its group again.
+    /// Posts the invocation's event as part of `trace`. A webhook that returns 410 is unbound from its group.
     ///
     /// # Errors
-    /// It has not answered, or with a status that says that it has failed.
+    /// The webhook did not respond, or returned a failure status.
     pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, InvokeError> {
         let Invocation { handler, request, deadline, pauses, .. } = invocation;
-        let wrong = |reason: String| InvokeError { sent: true, reason };
-        let Webhook { address, .. } = Webhook::read(&handler.service).map_err(wrong)?;
-        let post = request::post(&handler, &request, trace, &self.origin).map_err(wrong)?;
+        let failed = |reason: String| InvokeError { sent: true, reason };
+        let Webhook { address, .. } = Webhook::read(&handler.service).map_err(failed)?;
+        let post = request::post(&handler, &request, trace, &self.origin).map_err(failed)?;
         let (head, body) = self.exchange(&address, post, deadline).await?.into_parts();
         let now = UNIX_EPOCH + Duration::from_millis(u64::try_from(self.host.wall().0).unwrap_or_default());
         let retry_after = response::retry_after(&head.headers, now);
@@ -121,7 +121,7 @@ impl WebhookClient {
             pauses.start(&handler.service, delay, &reason);
             return Err(InvokeError { sent: false, reason });
         }
-        // What is longer is no result, and what does not end is none either: the status has said it all.
+        // A body that is too long or times out is dropped. The status alone still decides the outcome.
         let body = timeout_at(deadline, Limited::new(body, ANSWER_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
         if head.status != StatusCode::GONE {
@@ -133,10 +133,10 @@ impl WebhookClient {
         let bind = BindHandler { topic, group: request.group, handler: None, instead_of: Some(handler) };
         let command = registry::command(Command::BindHandler(bind));
         if let Err(error) = self.registry.propose(&self.caller, command, UNBIND_TIMEOUT).await {
-            // It is asked again, and says so again.
-            tracing::debug!(address, group, error = error.message, "a webhook is gone, and its binding stays for now");
+            // The next delivery gets 410 again, and retries the unbinding.
+            tracing::debug!(address, group, error = error.message, "cannot unbind a webhook that returned 410");
         }
-        // The event stays with its group, and counts no failure.
+        // The event stays in its group, and no failure is counted.
         Err(InvokeError {
             sent: false,
             reason: format!("{address} is gone (410): unbinding the webhook from its consumer group"),
@@ -150,7 +150,7 @@ impl WebhookClient {
         deadline: Instant,
     ) -> Result<Response<Incoming>, InvokeError> {
         match timeout_at(deadline, self.client.request(request)).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(failure)) => {
                 let why = failure.source().map_or_else(|| failure.to_string(), ToString::to_string);
                 Err(InvokeError { sent: !failure.is_connect(), reason: format!("{address}: {why}") })

@@ -16,18 +16,19 @@ use crate::handlers::token::Token;
 
 const AGENT: &str = "weft";
 const ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
-/// By which a webhook that has only accepted the event says later what has become of it.
+/// The header with the delivery token, with which a webhook later finishes an accepted event.
 const TOKEN: HeaderName = HeaderName::from_static("weft-token");
 
-/// Asks whether events may come from `origin`.
-pub(super) fn consent(url: &str, origin: &str) -> http::Result<Request<Full<Bytes>>> {
+/// Builds the validation request for `origin`.
+pub(super) fn consent/*=>validation*/(url: &str, origin: &str) -> http::Result<Request<Full<Bytes>>> {
     Request::options(url).header(USER_AGENT, AGENT).header(ORIGIN, origin).body(Full::default())
 }
 
-/// The one event of `pushed` as a CloudEvent, in the form that the handler wants, and as part of `trace`.
+/// Builds the request that posts the single event of `pushed` as a CloudEvent, in the handler's content mode and as
+/// part of `trace`.
 ///
 /// # Errors
-/// One sentence: why there is nothing to send.
+/// A one-sentence reason if the request cannot be built.
 pub(super) fn post(
     handler: &HandlerRecord,
     pushed: &PushRequest,
@@ -68,7 +69,7 @@ pub(super) fn post(
             headers.insert(TRACESTATE, state);
         }
     }
-    // Of an event without data hyper would say no length, and many servers answer that with 411 or fail.
+    // hyper omits `Content-Length` for an empty body, and many servers then return 411 or fail.
     headers.insert(CONTENT_LENGTH, body.len().into());
     let request = Request::post(&handler.service).body(Full::new(body));
     let mut request = request.map_err(|error| format!("invalid webhook URL: {error}"))?;

@@ -14,19 +14,20 @@ use weft_proto::v1::{Event, HandleResponse, Verdict};
 
 use crate::handlers::call::InvokeError;
 
-/// With the status 202: the event will be handled, and whoever does that says so by its token. A 202 alone is an ack, as any 2xx.
+/// With status 202, the value `accepted` means that the webhook will finish the event later by its token. Without this
+/// header, 202 is an ack like any other 2xx.
 const VERDICT: HeaderName = HeaderName::from_static("weft-verdict");
 
-/// Whether a webhook takes events from `origin`.
-pub(super) fn agrees<B>(answer: &Response<B>, origin: &str) -> bool {
-    let mut allowed = answer.headers().get_all("webhook-allowed-origin").iter().filter_map(|value| value.to_str().ok());
-    answer.status().is_success() && allowed.any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin))
+/// Whether a validation response allows events from `origin`.
+pub(super) fn agrees/*=>allows_origin*/<B>(response: &Response<B>, origin: &str) -> bool {
+    let mut allowed = response.headers().get_all("webhook-allowed-origin").iter().filter_map(|value| value.to_str().ok());
+    response.status().is_success() && allowed.any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin))
 }
 
-/// What became of an event, as the webhook at `address` says.
+/// Converts the response of the webhook at `address` into a handler response.
 ///
 /// # Errors
-/// A status that is neither good nor names a time: the event is tried again, and counts a failure.
+/// The status is neither a success nor a 503 with `Retry-After`. The event is retried, and a failure is counted.
 pub(super) fn read(
     address: &str,
     head: &Parts,
@@ -50,7 +51,7 @@ pub(super) fn read(
     }
 }
 
-/// What is no CloudEvent is the data of one.
+/// Returns the result event in a response. A body that is not a CloudEvent becomes the data of one.
 fn result(headers: &HeaderMap, body: Bytes) -> Option<Event> {
     match cloudevents::read(headers, body.clone()).as_deref() {
         _ if body.is_empty() && !headers.contains_key("ce-id") => None,
@@ -97,21 +98,21 @@ fn text(headers: &HeaderMap, name: HeaderName) -> &str {
 mod tests {
     use super::*;
 
-    fn said(status: u16, headers: &[(&str, &str)], body: &'static str) -> Result<HandleResponse, String> {
+    fn said/*=>interpret*/(status: u16, headers: &[(&str, &str)], body: &'static str) -> Result<HandleResponse, String> {
         let mut answer = Response::builder().status(status);
         for (name, value) in headers {
             answer = answer.header(*name, *value);
         }
         let (head, ()) = answer.body(()).expect("an answer").into_parts();
         let now = httpdate::parse_http_date("Sun, 20 Dec 2026 06:00:30 GMT").expect("a date");
-        read("h:1", &head, body.into(), retry_after(&head.headers, now)).map_err(|unheard| {
-            assert!(unheard.sent, "it counts as a failure");
-            unheard.reason
+        read("h:1", &head, body.into(), retry_after(&head.headers, now)).map_err(|error| {
+            assert!(error.sent, "it counts as a failure");
+            error.reason
         })
     }
 
     #[test]
-    fn the_status_says_what_became_of_an_event() {
+    fn maps_status_to_verdict() {
         let handled = said(200, &[("content-type", "text/plain")], "tea").expect("handled");
         let result = handled.result.as_ref().map(|event| (&*event.data, &*event.datacontenttype));
         assert_eq!((handled.verdict(), result), (Verdict::Handled, Some((&b"tea"[..], "text/plain"))));
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_agrees_by_name_or_to_all() {
+    fn validation_accepts_origin_or_wildcard() {
         let answer = |status: u16, allowed: &str| {
             let answer = Response::builder().status(status).header("WebHook-Allowed-Origin", allowed);
             agrees(&answer.body(()).expect("an answer"), "weft")

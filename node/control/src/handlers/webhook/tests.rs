@@ -26,34 +26,34 @@ use crate::handlers::pauses::WebhookPauses;
 
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// What a server was sent.
-type Heard = Arc<Mutex<Vec<(Method, String, HeaderMap, Bytes)>>>;
+/// The requests that the server has received.
+type Heard/*=>ReceivedRequests*/ = Arc<Mutex<Vec<(Method, String, HeaderMap, Bytes)>>>;
 
 struct World {
     node: TestNode,
     webhooks: WebhookClient,
     topic: TopicId,
     address: SocketAddr,
-    heard: Heard,
+    heard/*=>received*/: Heard,
     pauses: Arc<WebhookPauses>,
 }
 
 impl World {
-    /// A server that answers the requests, which are counted from 0, as told.
+    /// Starts a server that responds with `answer`, which receives the request's number, counted from 0.
     async fn start(answer: impl Fn(usize) -> Response + Clone + Send + Sync + 'static) -> World {
         let node = node(&MemoryDisk::default()).await;
         let topic = node.topic(1).await;
         node.group(topic).await;
         let mut listener = node.host.listen(ANY_PORT).await.expect("a port");
         let address = listener.local_addr();
-        let heard = Heard::default();
-        let noted = heard.clone();
+        let received = Heard::default();
+        let recorded = received.clone();
         let serve = Router::new().fallback(move |request: Request| async move {
             let (head, body) = request.into_parts();
             let body = to_bytes(body, 1 << 20).await.expect("a body");
-            let mut noted = noted.lock();
-            noted.push((head.method, head.uri.to_string(), head.headers, body));
-            answer(noted.len() - 1)
+            let mut recorded = recorded.lock();
+            recorded.push((head.method, head.uri.to_string(), head.headers, body));
+            answer(recorded.len() - 1)
         });
         tokio::spawn(async move {
             while let Ok(connection) = listener.accept().await {
@@ -64,7 +64,7 @@ impl World {
         let host = node.host.clone();
         let registry = node.registry.clone();
         let webhooks = WebhookClient::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
-        World { node, webhooks, topic, address, heard, pauses: Arc::default() }
+        World { node, webhooks, topic, address, heard: received, pauses: Arc::default() }
     }
 
     fn handler(&self, structured: bool) -> HandlerRecord {
@@ -104,25 +104,25 @@ impl World {
 }
 
 #[tokio::test]
-async fn events_are_posted_and_the_answer_is_the_result() {
+async fn posts_events_and_returns_body_as_result() {
     let world = World::start(|_| "paid".into_response()).await;
     for structured in [false, true] {
-        let said = world.push(world.handler(structured)).await.expect("an answer");
-        assert_eq!((said.verdict(), said.result.map(|event| event.data)), (Verdict::Handled, Some("paid".into())));
+        let response = world.push(world.handler(structured)).await.expect("an answer");
+        assert_eq!((response.verdict(), response.result.map(|event| event.data)), (Verdict::Handled, Some("paid".into())));
     }
-    let heard = world.heard.lock().clone();
-    let (method, path, headers, body) = &heard[0];
+    let received = world.heard.lock().clone();
+    let (method, path, headers, body) = &received[0];
     assert_eq!((method.as_str(), path.as_str(), &body[..]), ("POST", "/events?key=1", &b"tea"[..]));
     for (name, value) in
         [("ce-id", "7"), ("ce-weftoffset", "17"), ("ce-weftattempt", "2"), ("content-type", "text/plain")]
     {
         assert_eq!(headers[name], value);
     }
-    let (_, _, headers, body) = &heard[1];
+    let (_, _, headers, body) = &received[1];
     assert_eq!(headers["content-type"], "application/cloudevents+json");
-    for (_, _, headers, _) in &heard {
+    for (_, _, headers, _) in &received {
         let token = Token::read(headers["weft-token"].to_str().expect("text")).expect("a token");
-        assert_eq!(token.offset, 17, "by it the event may be finished later");
+        assert_eq!(token.offset, 17, "the token identifies the event");
     }
     let document: Value = serde_json::from_slice(body).expect("JSON");
     assert_eq!((&document["id"], &document["weftepoch"]), (&json!("7"), &json!("3")));
@@ -142,7 +142,7 @@ async fn a_webhook_that_is_gone_is_unbound_and_its_successor_is_not() {
     let world = World::start(|_| StatusCode::GONE.into_response()).await;
     let bind = |handler| BindHandler { topic: world.topic.0, group: "g".into(), handler, instead_of: None };
     world.node.propose(Command::BindHandler(bind(Some(world.handler(true))))).await;
-    let gone = world.push(world.handler(false)).await.expect_err("it takes nothing");
+    let gone = world.push(world.handler(false)).await.expect_err("the webhook is gone");
     assert!(!gone.sent && gone.reason.contains("410"), "{}", gone.reason);
     assert!(world.bound(), "the group has another handler by now");
     assert!(world.push(world.handler(true)).await.is_err());
@@ -152,7 +152,7 @@ async fn a_webhook_that_is_gone_is_unbound_and_its_successor_is_not() {
 }
 
 #[tokio::test]
-async fn nobody_is_sent_events_who_does_not_agree() {
+async fn validation_requires_allowed_origin() {
     let world = World::start(|turn| match turn {
         0 => [("webhook-allowed-origin", "weft")].into_response(),
         _ => StatusCode::METHOD_NOT_ALLOWED.into_response(),
@@ -160,21 +160,21 @@ async fn nobody_is_sent_events_who_does_not_agree() {
     .await;
     let url = world.handler(false).service;
     assert_eq!(world.webhooks.consent(&url).await, Ok(()));
-    let refused = world.webhooks.consent(&url).await.expect_err("it says nothing");
+    let refused = world.webhooks.consent(&url).await.expect_err("the origin is not allowed");
     assert!(refused.contains("WebHook-Allowed-Origin: weft"), "{refused}");
     let (method, _, headers, _) = world.heard.lock()[0].clone();
     assert_eq!((method, &headers["webhook-request-origin"]), (Method::OPTIONS, &HeaderValue::from_static("weft")));
-    // Nobody listens: the events would wait, and count no failure.
+    // With a closed port, events wait and no failure is counted.
     let closed = world.node.host.listen(ANY_PORT).await.expect("a port").local_addr();
     let url = format!("http://{closed}/");
     assert!(world.webhooks.consent(&url).await.is_err());
-    let nobody = world.push(HandlerRecord { service: url, ..world.handler(false) }).await;
-    assert!(nobody.is_err_and(|unheard| !unheard.sent));
+    let result = world.push(HandlerRecord { service: url, ..world.handler(false) }).await;
+    assert!(result.is_err_and(|error| !error.sent));
     world.node.stop().await;
 }
 
 #[tokio::test]
-async fn webhooks_on_this_machine_are_a_matter_of_configuration() {
+async fn rejects_local_webhook_if_disabled() {
     let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
     let World { node, .. } = &world;
     let config = HandlersConfig { webhook_local: false, ..HandlersConfig::default() };
@@ -182,7 +182,7 @@ async fn webhooks_on_this_machine_are_a_matter_of_configuration() {
         WebhookClient::new(node.host.clone(), node.registry.clone(), Caller::anonymous(), &config, &node.tasks);
     let refused = webhooks.consent(&world.handler(false).service).await.expect_err("it is local");
     assert!(refused.contains("handlers.webhook_local"), "{refused}");
-    assert!(world.heard.lock().is_empty(), "it is told nothing");
+    assert!(world.heard.lock().is_empty(), "no request is sent");
     world.node.stop().await;
 }
 

@@ -20,7 +20,7 @@ fn record(kind: Kind) -> InstanceRecord {
     InstanceRecord { id: 1, address: "cart.shop:80".into(), check: Some(check), ..Default::default() }
 }
 
-/// Checks over a pipe, whose other end `serve` has.
+/// Runs a check over an in-memory pipe, and passes the other end to `serve`.
 async fn checked<F: Future<Output = ()>>(kind: Kind, serve: impl FnOnce(DuplexStream) -> F) -> Result<(), String> {
     let (here, there) = tokio::io::duplex(64 << 10);
     let record = record(kind);
@@ -31,22 +31,22 @@ async fn checked<F: Future<Output = ()>>(kind: Kind, serve: impl FnOnce(DuplexSt
     };
     tokio::select! {
         result = over(connecting, &record) => result,
-        () = serving => unreachable!("it does not end"),
+        () = serving => unreachable!("the server never ends"),
     }
 }
 
-/// Answers the first request with `answer`, or closes at once if that is empty.
+/// Responds to the first request with `answer`, or closes immediately if that is empty.
 async fn http_server(mut io: impl AsyncRead + AsyncWrite + Unpin, answer: &str) {
     let mut request = vec![0; 4_096];
     let count = io.read(&mut request).await.expect("a request");
     let request = String::from_utf8_lossy(&request[..count]).into_owned();
     assert!(request.starts_with("GET /healthz HTTP/1.1\r\n") && request.contains("host: cart.shop:80"), "{request}");
-    // The check may have gone by now.
+    // The check may already have closed the connection.
     let _ = io.write_all(answer.as_bytes()).await;
 }
 
 #[tokio::test]
-async fn an_http_check_wants_200_to_399() {
+async fn http_check_passes_for_200_to_399() {
     let path = || Kind::HttpPath("/healthz".into());
     for (answer, part) in [
         ("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", None),
@@ -64,7 +64,7 @@ async fn an_http_check_wants_200_to_399() {
 }
 
 #[tokio::test]
-async fn a_grpc_check_asks_the_health_service() {
+async fn grpc_check_queries_health_service() {
     let (health, service) = tonic_health::server::health_reporter();
     health.set_service_status("shop.Cart", ServingStatus::Serving).await;
     health.set_service_status("shop.Stock", ServingStatus::NotServing).await;
@@ -88,7 +88,7 @@ async fn a_grpc_check_asks_the_health_service() {
 }
 
 #[tokio::test]
-async fn what_does_not_speak_http2_is_said_to() {
+async fn grpc_check_fails_for_non_http2_server() {
     let result = checked(Kind::GrpcService(String::new()), |mut io| async move {
         let _ = io.write_all(b"220 mail.example ESMTP\r\n").await;
     })
@@ -97,40 +97,40 @@ async fn what_does_not_speak_http2_is_said_to() {
 }
 
 #[tokio::test]
-async fn a_greeting_tells_who_speaks_http2() {
+async fn preface_detects_http2_server() {
     for (answer, speaks) in
         [(&b"\0\0\0\x04\0\0\0\0\0"[..], Ok(true)), (b"HTTP/1.1 400 Bad Request\r\n\r\n", Ok(false)), (b"\0\0", Err(()))]
     {
         let (here, mut there) = tokio::io::duplex(64 << 10);
-        there.write_all(answer).await.expect("there is room");
+        there.write_all(answer).await.expect("the pipe has capacity");
         there.shutdown().await.expect("a pipe");
         assert_eq!(greets(Box::new(here)).await.map_err(drop), speaks, "{}", answer.escape_ascii());
     }
 }
 
 #[tokio::test]
-async fn who_is_taken_for_a_grpc_service_is_told_what_to_write() {
+async fn suggests_prefix_for_non_grpc_instance() {
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(MemoryDisk::default())));
     let mut listener = host.listen(([127, 0, 0, 1], 0).into()).await.expect("a port");
     let address = listener.local_addr().to_string();
     let dialer = Dialer::new(host, std::path::Path::new("")).expect("no file is named");
-    let told = async |service: &str, kind: Kind| {
+    let hint_for = async |service: &str, kind: Kind| {
         let record = InstanceRecord { service: service.into(), address: address.clone(), ..record(kind) };
         misnamed(&dialer, &record).await
     };
     let thrift = async {
-        // It hangs up on what it cannot read.
+        // Like a Thrift server, close the connection on unreadable input.
         while let Ok(connection) = listener.accept().await {
             drop(connection);
         }
     };
-    let asked = async {
-        let told_so = told("Cart", Kind::Tcp(true)).await.expect("it is none");
-        assert!(told_so.contains("use thrift:Cart") && told_so.contains("http:Cart"), "{told_so}");
-        assert_eq!(told("thrift:Cart", Kind::Tcp(true)).await, None);
-        assert_eq!(told("Cart", Kind::GrpcService(String::new())).await, None);
+    let checks = async {
+        let hint = hint_for("Cart", Kind::Tcp(true)).await.expect("it is not a gRPC server");
+        assert!(hint.contains("use thrift:Cart") && hint.contains("http:Cart"), "{hint}");
+        assert_eq!(hint_for("thrift:Cart", Kind::Tcp(true)).await, None);
+        assert_eq!(hint_for("Cart", Kind::GrpcService(String::new())).await, None);
     };
-    tokio::select! { () = thrift => unreachable!("it goes on"), () = asked => {} }
+    tokio::select! { () = thrift => unreachable!("the server never ends"), () = checks => {} }
 }
 
 #[tokio::test]
@@ -151,7 +151,8 @@ async fn an_instance_that_never_answers_fails() {
     }
 }
 
-/// Checks over TLS of an instance with a certificate for `cart.shop`, over a pipe whose other end `serve` has.
+/// Runs a check over TLS against an instance with a certificate for `cart.shop`, and passes the server's end to
+/// `serve`.
 async fn checked_over_tls<F: Future<Output = ()>>(
     kind: Kind,
     trusted: bool,
@@ -176,12 +177,12 @@ async fn checked_over_tls<F: Future<Output = ()>>(
     };
     tokio::select! {
         result = over(connecting, &record) => result,
-        () = serving => unreachable!("it does not end"),
+        () = serving => unreachable!("the server never ends"),
     }
 }
 
 #[tokio::test]
-async fn an_instance_with_tls_is_asked_over_tls() {
+async fn checks_tls_instance_over_tls() {
     let (health, service) = tonic_health::server::health_reporter();
     health.set_service_status("shop.Cart", ServingStatus::Serving).await;
     health.set_service_status("shop.Stock", ServingStatus::NotServing).await;

@@ -16,11 +16,11 @@ use weft_thrift_wire::{
 
 use super::*;
 
-/// An instance that speaks one way, as Thrift's libraries do: it ends the connection at anything else.
+/// Starts an instance that supports one format and, like Thrift's libraries, closes the connection on any other.
 fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, multiplexed: bool) {
-    let mut taken = net.take(port);
+    let mut accepted = net.take(port);
     tokio::spawn(async move {
-        while let Some(mut io) = taken.recv().await {
+        while let Some(mut io) = accepted.recv().await {
             tokio::spawn(async move {
                 let mut messages = Messages::new(transport, Limits::default());
                 let mut buffer = BytesMut::new();

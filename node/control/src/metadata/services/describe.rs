@@ -6,7 +6,7 @@ use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1;
 
-/// A service; `known`: where its instances are counted.
+/// Converts a service record. `known` is the registry's entry, from which the instances are counted.
 pub(super) fn service(view: &ClusterView, record: &ServiceRecord, known: Option<&Service>) -> v1::Service {
     let instances = || known.into_iter().flat_map(|known| view.registry.instances_of(known));
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -31,13 +31,14 @@ pub(super) fn service(view: &ClusterView, record: &ServiceRecord, known: Option<
     }
 }
 
-/// What calls name: gRPC services, or the routes of an HTTP service. That of a Thrift service is its own.
+/// Returns the names that calls use: gRPC service names, or the routes of an HTTP service. Omits a non-gRPC service's
+/// own name.
 fn called_as(record: &ServiceRecord) -> Vec<String> {
     let names = record.grpc_services.iter().filter(|name| names::is_grpc(&record.name) || **name != record.name);
     names.cloned().collect()
 }
 
-/// A service with its instances, in the order of their addresses.
+/// Returns a service with its instances, sorted by address.
 pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDescription {
     let instances = view.registry.instances_of(known).map(|record| instance(view, record)).collect();
     v1::ServiceDescription {
@@ -47,7 +48,7 @@ pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDes
     }
 }
 
-/// Its check passes, and its home node answers.
+/// Whether an instance is healthy and its home node is reachable.
 fn callable(view: &ClusterView, record: &InstanceRecord) -> bool {
     record.healthy && view.usable(NodeId(record.home))
 }

@@ -9,7 +9,7 @@ use weft_proto::v1::{Error, ErrorCode};
 /// Validates a `google.protobuf.FileDescriptorSet` for a service with the names `called`, and removes its comments.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT`: it cannot be read, an import is missing, or it is of other services.
+/// `INVALID_ARGUMENT` if the set is malformed, lacks an import, or defines none of the names in `called`.
 pub fn checked(set: &Bytes, called: &[String]) -> Result<Bytes, Error> {
     let invalid = |message| error(ErrorCode::InvalidArgument, message);
     if set.is_empty() {
@@ -20,7 +20,7 @@ pub fn checked(set: &Bytes, called: &[String]) -> Result<Bytes, Error> {
     for file in &mut read.file {
         file.source_code_info = None;
     }
-    let kept = read.encode_to_vec().into();
+    let stripped = read.encode_to_vec().into();
     let pool = weft_schemas::pool(read.file).map_err(|fault| {
         invalid(format!("the descriptors are invalid: {fault}; generate them with `protoc --include_imports`"))
     })?;
@@ -28,7 +28,7 @@ pub fn checked(set: &Bytes, called: &[String]) -> Result<Bytes, Error> {
     if !called.is_empty() && !called.iter().any(|name| services.contains(name)) {
         return Err(invalid(format!("the descriptors define {services:?}, but the service is called as {called:?}")));
     }
-    Ok(kept)
+    Ok(stripped)
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn descriptors_are_whole_and_kept_without_comments() {
+    fn requires_complete_descriptors_and_strips_comments() {
         let file = FileDescriptorProto { name: Some("shop.proto".into()), ..Default::default() };
         let checked = |file: FileDescriptorProto| {
             let set = FileDescriptorSet { file: vec![file] };

@@ -227,7 +227,7 @@ pub(super) fn find<'a>(
 /// `INVALID_ARGUMENT`.
 pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
     let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
-    let accept = accept.map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))?;
+    let accept = accept.map_err(|reason| error(ErrorCode::InvalidArgument, format!("accept: {reason}")))?;
     let Some(unwritten) = accept.unwritten() else { return Ok(()) };
     let formats = "application/json, application/msgpack, application/cbor, application/xml or application/protobuf";
     Err(error(
@@ -236,7 +236,7 @@ pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Erro
     ))
 }
 
-/// A connected subscriber, for clients.
+/// Converts a connected subscriber to its API type.
 pub(super) fn subscriber(view: &ClusterView, member: &GroupMember) -> v1::GroupMember {
     v1::GroupMember {
         id: member.consumer,
@@ -246,7 +246,7 @@ pub(super) fn subscriber(view: &ClusterView, member: &GroupMember) -> v1::GroupM
     }
 }
 
-/// A group, where it is and who consumes from it, as far as the owners have answered.
+/// Describes a group with its cursors and members, from the leaders that have responded.
 pub(super) fn described_group(
     view: &ClusterView,
     record: &GroupRecord,
@@ -267,7 +267,7 @@ pub(super) fn described_group(
         Some(v1::GroupCursor { partition, acked_below, lag, end_offset, acked, retrying, expired, missed, in_flight })
     });
     let groups = stats.values().flat_map(|stat| &stat.groups).filter(|group| group.group == record.id);
-    // A consumer is connected to each owner.
+    // A consumer is connected to every shard leader, so deduplicate by ID.
     let members: BTreeMap<u64, &GroupMember> =
         groups.flat_map(|group| &group.members).map(|member| (member.consumer, member)).collect();
     let members = members.into_values().map(|member| subscriber(view, member));

@@ -55,7 +55,7 @@ impl EventReader<'_> {
         {
             let records = batch.records().map_err(|error| rejections::corrupt(error.to_string()))?;
             let first = batch.header().base_offset;
-            self.cached = records.map(|(place, record)| ((index, first + u64::from(place)), record)).collect();
+            self.cached = records.map(|(position, record)| ((index, first + u64::from(position)), record)).collect();
         }
         Ok(self.cached.get(&(index, offset)).and_then(|record| Event::decode(record.clone()).ok()))
     }
@@ -69,7 +69,7 @@ struct ParkedRetry<'a> {
     originals: EventReader<'a>,
     copies: EventReader<'a>,
     accepts_copies: bool,
-    /// What each partition's leader is asked next, and the positions of the dead letters that this retries.
+    /// The next request for each partition's leader, and the positions of the dead letters that it retries.
     collected: BTreeMap<(u32, Settlement), (Settle, Vec<Position>)>,
     collected_bytes: usize,
     retried: u64,

@@ -10,7 +10,7 @@ use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
 use super::groups::{check, find};
 use super::{CHANGE_TIMEOUT, TopicAdmin};
 
-/// The feature level at which all owners know of this.
+/// The feature level that introduced seeking.
 const SEEK_LEVEL: u32 = 2;
 
 impl TopicAdmin {
@@ -49,7 +49,7 @@ impl TopicAdmin {
     }
 }
 
-/// The offset or the time that a request names.
+/// Returns the offset or the time that a request seeks to.
 fn target(request: &v1::SeekGroupRequest) -> Result<(Option<u64>, Option<i64>), v1::Error> {
     match StartAt::try_from(request.to) {
         Ok(StartAt::Earliest) => Ok((Some(0), None)),
@@ -68,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_names_one_place() {
+    fn resolves_seek_target() {
         let to = |to: i32| target(&v1::SeekGroupRequest { to, offset: 7, time_ms: 9, ..Default::default() });
         assert_eq!(to(StartAt::Earliest.into()), Ok((Some(0), None)));
         assert_eq!(to(StartAt::Now.into()), Ok((Some(u64::MAX), None)));
         assert_eq!(to(StartAt::Offset.into()), Ok((Some(7), None)));
         assert_eq!(to(StartAt::Time.into()), Ok((None, Some(9))));
-        for wrong in [0, 4, 99] {
-            assert!(to(wrong).unwrap_err().message.contains(&format!("to is {wrong}")));
+        for invalid in [0, 4, 99] {
+            assert!(to(invalid).unwrap_err().message.contains(&format!("to is {invalid}")));
         }
     }
 }
