@@ -59,9 +59,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// A function that says what each `ErrorCode` means: the comments of errors.proto, so that they stand nowhere else.
+/// Generates the function `error_meaning` from the comments in errors.proto, which are the only source of these texts.
 fn error_meaning(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn std::error::Error>> {
-    /// `enum_type` of a file, and `value` of an enum, as paths of source locations name them (descriptor.proto).
+    /// Field numbers of a file's `enum_type` and an enum's `value` in descriptor.proto, as used in source location
+    /// paths.
     const ENUM_TYPE: i32 = 5;
     const VALUE: i32 = 2;
     let file = descriptors.file.iter().find(|file| file.name() == "weft/v1/errors.proto").ok_or("no errors.proto")?;
@@ -73,7 +74,7 @@ fn error_meaning(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn std:
         Some(location.leading_comments().split_whitespace().collect::<Vec<_>>().join(" "))
     };
     let mut text = String::from(
-        "/// What a code means, in one sentence.\n\
+        "/// Returns the one-sentence description of a code.\n\
          pub const fn error_meaning(code: ErrorCode) -> &'static str {\n    match code as i32 {\n",
     );
     for (index, value) in file.enum_type[at].value.iter().enumerate() {

@@ -1,9 +1,9 @@
-//! Generated types of Weft's own protocols. No logic.
+//! The generated types of Weft's protocols. The crate has no logic.
 //!
-//! `v1` is the public API, `internal` what nodes say to each other and write to their journals.
-//! The files under `proto/` are the documentation, field by field.
+//! `v1` is the public API. `internal` holds the messages that nodes exchange and write to their journals. The files
+//! under `proto/` document every field.
 //!
-//! `opentelemetry` is what collectors of traces speak: OTLP 1, its files as they are published.
+//! `opentelemetry` is OTLP 1, for exporting traces. Its files are the published ones, unchanged.
 
 #![allow(clippy::all, clippy::unwrap_used, unreachable_pub, missing_docs)]
 
@@ -28,7 +28,7 @@ pub mod demo {
     }
 }
 
-/// Between nodes and on disk, package `weft.internal.v1`.
+/// Messages between nodes and on disk, package `weft.internal.v1`.
 pub mod internal {
     /// The first version.
     pub mod v1 {
@@ -39,7 +39,7 @@ pub mod internal {
 /// OTLP's traces, packages below `opentelemetry.proto`.
 #[cfg(feature = "grpc")]
 pub mod opentelemetry {
-    /// The modules are named as the packages, since they name each other.
+    /// The modules mirror the package names, because the generated code refers to them by relative paths.
     pub mod proto {
         pub mod collector {
             pub mod trace {

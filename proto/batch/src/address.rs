@@ -1,4 +1,4 @@
-//! Addresses of servers: how they are written, and how one with several is reached.
+//! Parses and redacts server addresses, and connects to hosts that have several.
 
 use std::future::Future;
 use std::io;
@@ -10,14 +10,14 @@ use futures::StreamExt;
 use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
 
-/// What people are shown in place of a secret.
+/// The placeholder that is displayed instead of a secret.
 pub const LEFT_OUT: &str = "(left out)";
 
-/// How long an address is tried before the next one is, too. Source: RFC 8305 §8.
+/// How long a connection attempt runs before the next address is tried in parallel. Source: RFC 8305 §8.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// The one reading of `host:port`: a name, an IPv4 address, or an IPv6 address in brackets, without which nobody could
-/// tell where it ends. Ports are 1 to 65535, in digits alone. The host comes without brackets.
+/// Parses `host:port`. The host is a name, an IPv4 address, or an IPv6 address in brackets, which are removed. The port
+/// is 1 to 65535, in digits only.
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
@@ -32,45 +32,47 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     named.then_some((host, port))
 }
 
-/// Whether the host of a `Host` header or an origin, with or without a port, is one that no stranger can have: an address, or a name
-/// without a dot. Whoever owns `evil.example` can have it resolve to 127.0.0.1, and a browser then takes what answers there for a
-/// part of that site (DNS rebinding).
+/// Returns whether a `Host` header or origin, with or without a port, names a host that an attacker cannot register: an
+/// IP address, a name without a dot, or a name under `.localhost`.
+///
+/// This guards against DNS rebinding: the owner of `evil.example` can resolve it to 127.0.0.1, and a browser then
+/// treats the local server as part of that site.
 pub fn is_local(host: &str) -> bool {
     let name = name_of(host);
     !name.contains('.') || name.ends_with(".localhost") || name.parse::<std::net::IpAddr>().is_ok()
 }
 
 /// The name or address of a `Host` header, without its port and without brackets.
-pub fn name_of(host: &str) -> &str {
+pub fn name_of/*=>host_without_port*/(host: &str) -> &str {
     match host.strip_prefix('[') {
         Some(address) => address.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
     }
 }
 
-/// A URL as logs and messages may show it: without the user and password before its host, and without what follows its path, which may
-/// hold a key. A text without `://` is no URL, and stays as it is.
-pub fn shown_url(url: &str) -> String {
+/// Redacts a URL for logs and messages: hides the credentials, and the query and fragment, which may hold a key. Text
+/// without `://` is returned unchanged.
+pub fn shown_url/*=>redact_url*/(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
-    let (place, behind) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-    let (authority, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+    let (base, suffix) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+    let (authority, path) = base.split_at(base.find('/').unwrap_or(base.len()));
     let host = match authority.rsplit_once('@') {
         Some(("", host)) => format!("@{host}"),
         Some((_, host)) => format!("{LEFT_OUT}@{host}"),
         None => authority.to_owned(),
     };
-    let behind = match behind.len() {
-        0 | 1 => behind.to_owned(),
-        _ => format!("{}{LEFT_OUT}", &behind[..1]),
+    let suffix = match suffix.len() {
+        0 | 1 => suffix.to_owned(),
+        _ => format!("{}{LEFT_OUT}", &suffix[..1]),
     };
-    format!("{scheme}://{host}{path}{behind}")
+    format!("{scheme}://{host}{path}{suffix}")
 }
 
-/// Connects to whichever of a name's addresses answers first. `pause` waits for so long: the next address is tried when
-/// the ones before have not answered for a while. All other attempts are dropped.
+/// Connects to whichever address in `found` accepts first, and drops the other attempts. The next address is tried when
+/// an attempt fails or after `ATTEMPT_DELAY`. `pause` is the sleep function.
 ///
 /// # Errors
-/// Why the last address that was tried does not answer, of the kind that its connection gave.
+/// The error of the attempt that failed last, with its original kind.
 ///
 /// Source: RFC 8305 (Happy Eyeballs), §4 and §5.
 pub async fn connect_first<T, F, P>(
@@ -88,8 +90,8 @@ where
     loop {
         if let Some(at) = rest.next() {
             let attempt = connect(at);
-            let said = move |error: io::Error| io::Error::new(error.kind(), format!("connect to {at}: {error}"));
-            attempts.push(async move { attempt.await.map_err(said) });
+            let with_address = move |error: io::Error| io::Error::new(error.kind(), format!("connect to {at}: {error}"));
+            attempts.push(async move { attempt.await.map_err(with_address) });
         }
         let ended = match rest.len() {
             0 => attempts.next().await,
@@ -100,14 +102,14 @@ where
         };
         match ended {
             Some(Ok(connection)) => return Ok(connection),
-            // The next one need not wait.
+            // After a failure, try the next address immediately.
             Some(Err(error)) => failed = error,
             None => return Err(failed),
         }
     }
 }
 
-/// The addresses in the order in which they are tried: the system's, but each family in turn.
+/// Alternates between IPv4 and IPv6, keeping the resolver's order within each family.
 fn interleaved(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let v6_first = found.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) = found.into_iter().partition(|at| at.is_ipv6() == v6_first);
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_of_a_url_lets_nobody_in() {
+    fn redacts_credentials_query_and_fragment() {
         for (url, shown) in [
             ("https://me:pw@id.example/keys?key=1&b=2", "https://(left out)@id.example/keys?(left out)"),
             ("https://id.example:8443?key=a/b@c", "https://id.example:8443?(left out)"),
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns() {
+    fn alternates_address_families() {
         let found = ["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1", "1.1.1.2:1"].map(at);
         let tried = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"].map(at);
         assert_eq!(interleaved(found.to_vec()), tried);
@@ -179,7 +181,7 @@ mod tests {
         assert_eq!(interleaved(vec![]), []);
     }
 
-    /// The last number of an address says what it does: 1 answers after 100 ms, 2 never, 3 refuses.
+    /// A fake connect. The last octet selects the behaviour: 1 connects after 100 ms, 2 hangs, 3 is refused.
     async fn answer(at: SocketAddr) -> io::Result<SocketAddr> {
         match at.to_string().as_bytes().iter().rev().nth(2) {
             Some(b'1') => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_answers_first_wins() {
+    async fn first_successful_connection_wins() {
         let table: [(&[&str], Option<&str>, usize); 6] = [
             (&["1.1.1.1:1", "1.1.2.1:1"], Some("1.1.1.1:1"), 1),
             (&["1.1.1.2:1", "1.1.2.1:1"], Some("1.1.2.1:1"), 2),

@@ -1,35 +1,34 @@
-//! How long to wait before something that failed is tried again. Clients and nodes wait by the same rule.
+//! Retry delays, shared by clients and nodes.
 
 use std::time::Duration;
 
-/// Pauses that grow with each failure, up to a limit. A part of each is left to chance, so that those who failed together
-/// do not come back together.
+/// Exponential backoff with a cap. Jitter keeps clients that failed together from retrying together.
 ///
-/// It counts nothing: who waits knows how often it has failed, and brings the random number.
+/// It is stateless: the caller counts the attempts and supplies the random number.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Backoff {
-    /// The first pause.
+    /// The first delay.
     pub first: Duration,
-    /// How much longer each pause is than the one before.
+    /// The multiplier from one delay to the next.
     pub factor: u32,
-    /// The longest pause.
+    /// The maximum delay.
     pub max: Duration,
-    /// The part of a pause that is left to chance, 0 to 1: with 0.5 it takes between half of its length and all of it.
+    /// The random fraction of a delay, 0 to 1. With 0.5, a delay lasts 50% to 100% of its nominal length.
     pub jitter: f64,
 }
 
 impl Backoff {
-    /// Doubles from `first` to `max`, with half of each pause left to chance.
+    /// Doubles from `first` to `max`, with a jitter of 0.5.
     pub const fn doubling(first: Duration, max: Duration) -> Backoff {
         Backoff { first, factor: 2, max, jitter: 0.5 }
     }
 
-    /// The same with another part left to chance.
+    /// Sets the jitter.
     pub const fn with_jitter(self, jitter: f64) -> Backoff {
         Backoff { jitter, ..self }
     }
 
-    /// The pause after so many pauses before it. `roll`: a random number from 0 to 1.
+    /// Returns the delay that follows `before` earlier delays. `roll` is a random number from 0 to 1.
     pub fn pause(&self, before: u32, roll: f64) -> Duration {
         let full = self.first.saturating_mul(self.factor.saturating_pow(before)).min(self.max);
         full.mul_f64(1.0 - self.jitter * (1.0 - roll))
@@ -54,8 +53,7 @@ mod tests {
     }
 
     proptest! {
-        /// No pause is longer than the limit or shorter than its fixed part, and chance aside none is shorter than the one
-        /// before.
+        /// Delays stay between their fixed fraction and the cap, and never shrink for the same random number.
         #[test]
         fn pauses_keep_their_bounds(
             first in 1..10_000u64,
@@ -65,7 +63,8 @@ mod tests {
             before in any::<u32>(),
             roll in 0.0..=1.0f64,
         ) {
-            let (first, max) = (Duration::from_millis(first), Duration::from_millis(first + more));
+            let max = Duration::from_millis(first + more);
+            let first = Duration::from_millis(first);
             let backoff = Backoff { first, factor, max, jitter };
             let pause = backoff.pause(before, roll);
             let rounding = Duration::from_nanos(1);

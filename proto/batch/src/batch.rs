@@ -1,4 +1,4 @@
-//! A batch as it is read.
+//! Parses, validates and reads a packed batch.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use crate::{
 
 /// A batch whose header and envelope table have been checked. Cheap to clone: the bytes are shared.
 ///
-/// Its records may be compressed. Only what reads them decompresses them: `plain`, `records` and `decode`.
+/// The records may be compressed. Only the methods that read them, such as `plain`, `records` and `decode`, decompress.
 #[derive(Clone, Debug)]
 pub struct Batch {
     header: Header,
@@ -22,25 +22,25 @@ pub struct Batch {
     sizes: Sizes,
 }
 
-/// What the envelopes say of the records, before compression.
+/// Uncompressed record sizes, taken from the envelopes.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// Bytes of all.
+    /// Total bytes of all records.
     records: usize,
-    /// Bytes of the largest.
+    /// Bytes of the largest record.
     record_max: u32,
 }
 
 impl Batch {
-    /// Checks header and envelope table in one pass; `bytes` is exactly one batch. Body CRC and records are not
-    /// looked at: see [`Batch::check_body`].
+    /// Validates the header and the envelope table in one pass. `bytes` must be exactly one batch. Neither the records
+    /// nor the body CRC are checked: see [`Batch::check_body`].
     pub fn parse(bytes: Bytes) -> Result<Batch, BatchError> {
         let header = Header::read(&bytes)?;
         let sizes = check_table(&header, &bytes)?;
         Ok(Batch { header, bytes, sizes })
     }
 
-    /// Checks the body against the CRC that its packer made.
+    /// Verifies the body CRC.
     pub fn check_body(&self) -> Result<(), BatchError> {
         check_crc(&self.header, &self.bytes)
     }
@@ -55,7 +55,7 @@ impl Batch {
         self.header.count
     }
 
-    /// The whole batch as it was given.
+    /// The complete batch, as passed to [`Batch::parse`].
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -70,10 +70,10 @@ impl Batch {
         HEADER_BYTES + self.header.table_bytes() + self.sizes.records
     }
 
-    /// The batch without compression; itself, if it has none.
+    /// Returns the uncompressed batch, which is a cheap clone if it is not compressed.
     ///
     /// # Errors
-    /// `BodyCrc`, `Decompress`: it is not what a packer has made.
+    /// `BodyCrc` or `Decompress` if the compressed body is corrupt.
     pub fn plain(&self) -> Result<Batch, BatchError> {
         if self.header.compression == Compression::None {
             return Ok(self.clone());
@@ -117,7 +117,7 @@ impl Batch {
     /// compressed.
     ///
     /// # Errors
-    /// As of [`Batch::plain`].
+    /// See [`Batch::plain`].
     pub fn records(&self) -> Result<Records<'_>, BatchError> {
         let at = HEADER_BYTES + self.header.table_bytes();
         Ok(Records { bytes: self.plain()?.bytes, envelopes: self.envelopes(), index: 0, at })
@@ -130,11 +130,11 @@ impl Batch {
         (self.header.compression == Compression::None).then_some(records)
     }
 
-    /// Decodes one event. Costs a walk over the envelopes before it, and decompresses the batch if need be: of several events,
-    /// take the `records`.
+    /// Decodes one event. Each call walks the preceding envelopes and decompresses the batch, so use [`Batch::records`]
+    /// to read several.
     ///
     /// # Errors
-    /// `Event` if its record is not readable, or there is none; as of [`Batch::plain`].
+    /// `Event` if the record is missing or malformed. See also [`Batch::plain`].
     pub fn decode(&self, index: u32) -> Result<Event, BatchError> {
         let fail = |reason: String| BatchError::Event { index: index as usize, reason };
         let record = self.records()?.nth(index as usize);
@@ -142,17 +142,17 @@ impl Batch {
         Event::decode(record).map_err(|error| fail(error.to_string()))
     }
 
-    /// Runs of a stored batch's events as batches of their own, for when the others are gone. They keep their offsets, times and
-    /// numbers of their producer, and are compressed as they were.
+    /// Extracts ranges of a stored batch's events as separate batches, so that the other events can be removed. The
+    /// parts keep their offsets, times, producer sequences and compression.
     ///
-    /// `runs`: their places in this batch, each at least one.
+    /// `runs` holds non-empty ranges of event indexes in this batch.
     ///
     /// # Errors
-    /// As of [`Batch::plain`].
+    /// See [`Batch::plain`].
     pub fn parts(&self, runs: &[Range<u32>]) -> Result<Vec<Bytes>, BatchError> {
         let plain = self.plain()?.bytes;
         let mut at = HEADER_BYTES + self.header.table_bytes();
-        // Where each record begins, and where the last one ends: a batch may have as many runs as half its events.
+        // Record boundaries are computed once, because there may be one run for every two events.
         let mut begins = vec![at];
         begins.extend(self.envelopes().map(|envelope| {
             at += envelope.len as usize;
@@ -162,24 +162,24 @@ impl Batch {
         Ok(runs.iter().map(part).collect())
     }
 
-    /// `records`: those of `places`, without compression.
-    fn part(&self, places: &Range<u32>, records: &[u8]) -> Bytes {
-        assert!(places.start < places.end && places.end <= self.count(), "the batch has these events");
-        let first = places.start as usize;
-        let end = places.end as usize;
+    /// Builds a batch of the events at `indexes` from their uncompressed `records`.
+    fn part(&self, indexes: &Range<u32>, records: &[u8]) -> Bytes {
+        assert!(indexes.start < indexes.end && indexes.end <= self.count(), "the range is non-empty and within the batch");
+        let first = indexes.start as usize;
+        let end = indexes.end as usize;
         let block = compress(self.header.compression, records);
         let mut part = BytesMut::new();
         part.put_bytes(0, HEADER_BYTES);
         part.put_slice(&self.bytes[HEADER_BYTES + first * ENVELOPE_BYTES..HEADER_BYTES + end * ENVELOPE_BYTES]);
         part.put_slice(block.as_deref().unwrap_or(records));
-        let further = u64::from(places.start);
-        let numbered = |it: Producer| Producer { first_sequence: it.first_sequence + further, ..it };
+        let skipped = u64::from(indexes.start);
+        let numbered = |it: Producer| Producer { first_sequence: it.first_sequence + skipped, ..it };
         let header = Header {
             len: u32::try_from(part.len()).expect("at most BATCH_BYTES_MAX"),
             body_crc: crc32c::crc32c(&part[HEADER_BYTES..]),
             compression: block.map_or(Compression::None, |_| self.header.compression),
-            base_offset: self.header.base_offset + further,
-            count: places.end - places.start,
+            base_offset: self.header.base_offset + skipped,
+            count: indexes.end - indexes.start,
             producer: self.header.producer.map(numbered),
             ..self.header
         };
@@ -187,14 +187,15 @@ impl Batch {
         part.freeze()
     }
 
-    /// The header's bytes with the shard's fields filled in: with [`Batch::body`], the batch as it is stored.
+    /// Encodes the header with the shard's fields filled in. The stored batch is this header followed by
+    /// [`Batch::body`].
     pub fn stamp(&self, stamp: Stamp) -> Bytes {
         Bytes::copy_from_slice(&self.header.stamped(stamp).write())
     }
 }
 
-/// Checks all that can be checked of a stored batch without decoding it: header, envelope table, both CRCs.
-/// `bytes` is exactly one batch.
+/// Validates a stored batch without decoding it: the header, the envelope table and both CRCs. `bytes` must be exactly
+/// one batch.
 pub fn check(bytes: &[u8]) -> Result<Header, BatchError> {
     let header = Header::read(bytes)?;
     check_table(&header, bytes)?;
@@ -225,7 +226,7 @@ fn check_table(header: &Header, bytes: &[u8]) -> Result<Sizes, BatchError> {
     if header.compression == Compression::None && sum != records.len() as u64 {
         return Err(BatchError::Table { stated: sum, have: records.len() as u64 });
     }
-    // Whoever decompresses it makes room for so much.
+    // Decompression allocates this many bytes, so they must be bounded.
     let plain = (HEADER_BYTES + table.len()) as u64 + sum;
     if plain > BATCH_BYTES_MAX as u64 {
         return Err(BatchError::TooLarge { bytes: plain as usize, max: BATCH_BYTES_MAX });

@@ -1,13 +1,13 @@
-//! The one table of errors: what a client may do about each code, and how gRPC and HTTP say it. Nodes, the SDK and the manual have
-//! it from here; what the codes mean is said in `errors.proto`.
+//! Maps each error code to its gRPC status, HTTP status and retry rule. Nodes, the SDK and the manual all use this
+//! table. The meanings of the codes are in `errors.proto`.
 
 use weft_proto::v1::{ErrorCode, Retry, error_meaning};
 
-/// A gRPC status code by number. Neither the core nor this crate knows tonic.
+/// A gRPC status code, defined here because neither this crate nor the state machines depend on tonic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 #[repr(i32)]
-pub enum Grpc {
+pub enum Grpc/*=>GrpcCode*/ {
     Unknown = 2,
     InvalidArgument = 3,
     DeadlineExceeded = 4,
@@ -25,21 +25,21 @@ pub enum Grpc {
     Unauthenticated = 16,
 }
 
-/// A row of the table.
+/// The statuses and the retry rule of one error code.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
+pub struct Row/*=>ErrorMapping*/ {
     /// The code.
     pub code: ErrorCode,
-    /// The gRPC status it travels as.
+    /// The gRPC status.
     pub grpc: Grpc,
-    /// The HTTP status it travels as. 503 and 429: it has not taken effect, and may be sent again.
+    /// The HTTP status. 503 and 429 mean that the request had no effect and can be retried.
     pub http: u16,
-    /// What a client may do.
+    /// Whether a client may retry.
     pub retry: Retry,
 }
 
 impl Row {
-    /// What the code means: one sentence, from `errors.proto`.
+    /// Returns the code's one-sentence description from `errors.proto`.
     pub fn meaning(&self) -> &'static str {
         error_meaning(self.code)
     }
@@ -90,30 +90,30 @@ pub const TABLE: &[Row] = {
     ]
 };
 
-/// The row of a code; UNSPECIFIED, which is also what a newer node's code reads as, is a fault of Weft's own.
+/// Looks up a code. `UNSPECIFIED`, which is also how an unknown code from a newer node decodes, maps to `INTERNAL`.
 pub fn row_of(code: ErrorCode) -> &'static Row {
     let code = if code == ErrorCode::Unspecified { ErrorCode::Internal } else { code };
     TABLE.iter().find(|row| row.code == code).expect("each code has a row")
 }
 
-/// A code's name as clients see it: without the prefix, as `UNKNOWN_TOPIC`.
+/// Returns a code's name without its prefix, as clients see it: `UNKNOWN_TOPIC`.
 pub fn reason(code: ErrorCode) -> &'static str {
     let name = code.as_str_name();
     name.strip_prefix("ERROR_CODE_").unwrap_or(name)
 }
 
-/// The code of a name as clients see it.
+/// The inverse of [`reason`].
 pub fn code_of(reason: &str) -> Option<ErrorCode> {
     TABLE.iter().map(|row| row.code).find(|code| self::reason(*code) == reason)
 }
 
-/// A retry's name as clients see it: `NEVER`, `SAME` or `IF_IDEMPOTENT`.
+/// Returns a retry rule's name as clients see it: `NEVER`, `SAME` or `IF_IDEMPOTENT`.
 pub fn retry_name(retry: Retry) -> &'static str {
     let name = retry.as_str_name();
     name.strip_prefix("RETRY_").unwrap_or(name)
 }
 
-/// The retry of a name as clients see it.
+/// The inverse of [`retry_name`].
 pub fn retry_of(name: &str) -> Option<Retry> {
     [Retry::Never, Retry::Same, Retry::IfIdempotent].into_iter().find(|retry| retry_name(*retry) == name)
 }

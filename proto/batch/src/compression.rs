@@ -1,31 +1,31 @@
-//! The records of a batch, compressed as one block. What the envelopes say of them stays readable.
+//! Compresses the records of a batch as one block. The envelopes stay uncompressed.
 
 use weft_proto::v1::Compression;
 
 use crate::BatchError;
 
-/// All that this build reads and writes.
+/// The compression algorithms that this build supports.
 pub const COMPRESSIONS: [Compression; 2] = [Compression::Lz4, Compression::Zstd];
 
-/// Zstandard's own default.
+/// Zstandard's default level.
 const ZSTD_LEVEL: i32 = 3;
 
-/// `None` if that makes them no smaller.
+/// Returns `None` if compression does not make the records smaller.
 pub(crate) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
     let block = match compression {
         Compression::None => return None,
         Compression::Lz4 => lz4_flex::block::compress(records),
-        // It fails only for lack of memory, and the records are as good as they are.
+        // Zstandard fails only when out of memory. The records then stay uncompressed.
         Compression::Zstd => zstd::bulk::compress(records, ZSTD_LEVEL).ok()?,
     };
     (block.len() < records.len()).then_some(block)
 }
 
-/// Fills `records`, whose size the envelopes say, with what a block holds. Nothing that the block says of itself makes this take
-/// more memory: `records` is Zstandard's window, too.
+/// Decompresses `block` into `records`, which the caller sizes from the envelopes. Sizes declared in the block cannot
+/// increase memory use, because `records` is also Zstandard's window.
 ///
 /// # Errors
-/// `Decompress`: it holds something else, or more, or less.
+/// `Decompress` if the block is malformed or does not fill `records` exactly.
 pub(crate) fn decompress(compression: Compression, block: &[u8], records: &mut [u8]) -> Result<(), BatchError> {
     let filled = match compression {
         Compression::None => Err("they are not compressed".to_owned()),
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use crate::{BATCH_BYTES_MAX, Batch, EVENT_BYTES_MAX, Envelope, HEADER_BYTES, Header, Limits, Packer, check};
 
-    /// The bytes that every later version must read: docs/reference/client-protocol.md shows them too.
+    /// A batch that every later version must be able to read. It also appears in docs/reference/client-protocol.md.
     const GOLDEN: &str = "900000001b84ab91a893c1e001010000000000000000000000000000000000000100000000000000\
          00000000000000000000000000000000010000000000000001000000000000000000000000000000\
          00000000000000000000000000000000000000000000000000000000000000000000000000000000\
@@ -65,7 +65,7 @@ mod tests {
         packer.finish(Some((7, 3)), None).unwrap()
     }
 
-    /// A batch whose sums are right, whatever it holds.
+    /// Builds a batch with valid CRCs around arbitrary contents.
     fn forged(compression: Compression, lens: &[usize], block: &[u8]) -> Bytes {
         let rows = lens.iter().map(|len| Envelope { len: *len as u32, ..Envelope::default() }.write());
         let body = [rows.flatten().collect::<Vec<u8>>(), block.to_vec()].concat();
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_compressed_stays_readable() {
+    fn reads_golden_lz4_batch() {
         let pairs = GOLDEN.as_bytes().chunks(2);
         let bytes: Vec<u8> =
             pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_gets_smaller_is_compressed() {
+    fn compresses_only_if_smaller() {
         let noise: Vec<u8> = (0..500u64).flat_map(|it| crate::key_hash(&it.to_le_bytes()).to_le_bytes()).collect();
         let named = Event { id: "1".into(), ..event("weft".repeat(100)) };
         for compression in COMPRESSIONS {
@@ -120,15 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn no_batch_makes_its_reader_take_more_than_the_largest_has() {
+    fn rejects_decompression_bombs_and_corrupt_blocks() {
         for compression in COMPRESSIONS {
             let refused = |lens: &[usize], block: &[u8]| refused(compression, lens, block);
-            // A byte of a block stands for hundreds of its records, or thousands.
+            // Zeros compress by a factor of hundreds or thousands.
             let bomb = compress(compression, &vec![0; BATCH_BYTES_MAX]).unwrap();
             assert!(bomb.len() < 40_000);
             assert!(matches!(refused(&[EVENT_BYTES_MAX; 2], &bomb), BatchError::TooLarge { .. }));
             assert!(matches!(refused(&[BATCH_BYTES_MAX], &bomb), BatchError::EventTooLarge { .. }));
-            // It says that it is small.
+            // The envelopes understate the size.
             assert!(matches!(refused(&[100], &bomb), BatchError::Decompress(_)));
             let short = compress(compression, &[0; 99]).unwrap();
             assert!(refused(&[50, 50], &short).to_string().contains("99 bytes"));
@@ -151,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_comes_back_as_it_was(
+        fn compressed_batch_round_trips(
             compression in proptest::sample::select(&COMPRESSIONS[..]),
             words in proptest::collection::vec("[ab]{0,6}", 1..5),
             picks in proptest::collection::vec((any::<u8>(), 0usize..40), 1..60),

@@ -1,22 +1,22 @@
-//! The table of envelopes: what nodes know of events without decoding them.
+//! The envelope table, which lets nodes dispatch and filter events without decoding them.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes of one row of the envelope table.
 pub const ENVELOPE_BYTES: usize = 24;
 
-/// What a node knows of an event without decoding it: one row of a batch's table.
+/// One row of a batch's envelope table: the metadata of one event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Envelope {
-    /// [`key_hash`] of its key; 0: no key, no order.
+    /// The [`key_hash`] of the key, or 0 if the event has no key and is therefore unordered.
     pub key_hash: u64,
-    /// Milliseconds after the header's `min_time_ms`; `u32::MAX`: that or later.
+    /// Milliseconds after the header's `min_time_ms`. Saturates at `u32::MAX`.
     pub time_delta_ms: u32,
-    /// Seconds to live; 0: for ever.
+    /// Time to live in seconds, or 0 if the event never expires.
     pub ttl_s: u32,
-    /// [`type_hash`] of its type; 0: no type.
+    /// The [`type_hash`] of the event type, or 0 if there is none.
     pub type_hash: u32,
-    /// Bytes of its record.
+    /// Size of the uncompressed record in bytes.
     pub len: u32,
 }
 
@@ -43,12 +43,12 @@ impl Envelope {
     }
 }
 
-/// The hash that names a key's lane: xxh3_64, where 0 stands for the empty key (a key that hashes to 0 gets 1).
+/// Hashes a key for per-key ordering, with xxh3_64. 0 is reserved for the empty key, so a hash of 0 becomes 1.
 pub fn key_hash(key: &[u8]) -> u64 {
     if key.is_empty() { 0 } else { xxh3_64(key).max(1) }
 }
 
-/// The hash of an event's type: the low half of xxh3_64, where 0 stands for no type (a type that hashes to 0 gets 1).
+/// Hashes an event type to the low 32 bits of xxh3_64. 0 is reserved for the empty type, so a hash of 0 becomes 1.
 pub fn type_hash(event_type: &str) -> u32 {
     if event_type.is_empty() { 0 } else { (xxh3_64(event_type.as_bytes()) as u32).max(1) }
 }

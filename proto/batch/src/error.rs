@@ -1,9 +1,9 @@
-//! What can be wrong with a batch.
+//! Errors from parsing and packing batches.
 
 /// Why bytes are not a batch, or an event cannot be packed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// The batch being packed has no room: finish it and push the event again.
+    /// The event does not fit in the current batch. Finish the batch and push the event again.
     #[error("the batch is full")]
     Full,
     /// A batch holds at least one event.
@@ -20,7 +20,7 @@ pub enum BatchError {
     /// The length in the header is not that of the bytes.
     #[error("the header specifies {stated} bytes, but the batch has {have}")]
     Length {
-        /// As the header says.
+        /// The length in the header.
         stated: usize,
         /// Bytes given.
         have: usize,
@@ -28,17 +28,17 @@ pub enum BatchError {
     /// The header's CRC does not match.
     #[error("header CRC is {stated:08x}, computed {computed:08x}")]
     HeaderCrc {
-        /// As the header says.
+        /// The CRC in the header.
         stated: u32,
-        /// Of the bytes.
+        /// The CRC of the received bytes.
         computed: u32,
     },
     /// The body's CRC does not match.
     #[error("body CRC is {stated:08x}, computed {computed:08x}")]
     BodyCrc {
-        /// As the header says.
+        /// The CRC in the header.
         stated: u32,
-        /// Of the bytes.
+        /// The CRC of the received bytes.
         computed: u32,
     },
     /// An event has a header without a name.
@@ -50,19 +50,19 @@ pub enum BatchError {
     /// The records are compressed in a way that this build does not read.
     #[error("compression {0} is unknown; this build supports 0 (none), 1 (lz4) and 2 (zstd)")]
     Compression(u8),
-    /// What is compressed is not the records that the envelopes tell of.
+    /// The compressed block is malformed, or its size does not match the envelopes.
     #[error("the records cannot be decompressed: {0}")]
     Decompress(String),
     /// Attribute bits or reserved fields that must be 0 are set.
     #[error("reserved field at byte {at} is not 0")]
     Reserved {
-        /// Its place in the header.
+        /// The field's byte offset in the header.
         at: usize,
     },
     /// More events than `BATCH_EVENTS_MAX`.
     #[error("{count} events in a batch, at most {max}")]
     TooManyEvents {
-        /// As the header says.
+        /// The count in the header.
         count: usize,
         /// The limit.
         max: usize,
@@ -70,7 +70,7 @@ pub enum BatchError {
     /// More bytes than `BATCH_BYTES_MAX`.
     #[error("a batch of {bytes} bytes, at most {max}")]
     TooLarge {
-        /// Of the batch.
+        /// The batch's size.
         bytes: usize,
         /// The limit.
         max: usize,
@@ -78,7 +78,7 @@ pub enum BatchError {
     /// One record is larger than the limit.
     #[error("an event of {bytes} bytes, at most {max}")]
     EventTooLarge {
-        /// Of the encoded record.
+        /// The encoded record's size.
         bytes: usize,
         /// The limit.
         max: usize,
@@ -91,13 +91,13 @@ pub enum BatchError {
         /// Bytes after the table.
         have: u64,
     },
-    /// Times, offsets or sequences of the header run over.
+    /// An offset or sequence in the header overflows, or its time range is inverted.
     #[error("{0} in the header is out of range")]
     Range(&'static str),
     /// A key, attribute or header of an event is too long, or there are too many headers.
     #[error("{what} of {have}, at most {max}")]
     Attribute {
-        /// What is over its limit.
+        /// The name of the quantity that exceeds its limit.
         what: &'static str,
         /// Its size.
         have: usize,
@@ -107,9 +107,9 @@ pub enum BatchError {
     /// A record is not an encoded `weft.v1.Event`.
     #[error("event {index} of the batch is not readable: {reason}")]
     Event {
-        /// Its place in the batch.
+        /// The record's index in the batch.
         index: usize,
-        /// What the decoder says.
+        /// The decoder's error message.
         reason: String,
     },
 }

@@ -12,7 +12,7 @@ use crate::{
 /// (up to `TIME_BYTES_MAX` more are added where the packer fills in the time).
 ///
 /// # Errors
-/// `Attribute` or `EventTooLarge`, with what is over its limit.
+/// `Attribute` or `EventTooLarge` if a limit is exceeded, and `HeaderName` if a header name is empty.
 pub fn check_event(event: &Event) -> Result<usize, BatchError> {
     at_most("key bytes", event.key.len(), KEY_BYTES_MAX)?;
     at_most("id bytes", event.id.len(), ATTRIBUTE_BYTES_MAX)?;

@@ -1,4 +1,4 @@
-//! Handlers of groups as people write them: `SERVICE/METHOD`, or the URL of a webhook.
+//! Parses and formats handler names: `SERVICE/METHOD`, or a webhook URL.
 
 /// Whether a handler is a webhook, not a service.
 pub fn is_webhook(service: &str) -> bool {
@@ -10,7 +10,7 @@ pub fn service_and_method(handler: &str) -> Option<(&str, &str)> {
     if is_webhook(handler) { Some((handler, "")) } else { handler.split_once('/') }
 }
 
-/// A handler as it is written.
+/// The inverse of [`service_and_method`].
 pub fn handler_name(service: &str, method: &str) -> String {
     if is_webhook(service) { service.to_owned() } else { format!("{service}/{method}") }
 }
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn handlers_are_written_as_they_are_read() {
+    fn handler_names_round_trip() {
         for (text, service, method) in [
             ("shop.Billing/Handle", "shop.Billing", "Handle"),
             ("thrift:Billing/handle", "thrift:Billing", "handle"),

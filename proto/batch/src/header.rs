@@ -1,4 +1,4 @@
-//! The header of a batch, and what the shard stamps into it.
+//! The batch header, and the fields that the shard fills in when it stores a batch.
 
 use bytes::{Bytes, BytesMut};
 use weft_proto::v1::Compression;
@@ -13,18 +13,18 @@ pub const VERSION: u8 = 1;
 
 const COMPRESSION_BITS: u8 = 0b11;
 
-/// Who packed a batch, for storing it once: the shard accepts only last + 1 of (id, epoch).
+/// Identifies a batch for deduplication. For each ID and epoch, the shard accepts only the next sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// Given by `OpenProducer`; never 0.
+    /// Assigned by `OpenProducer`. Never 0.
     pub id: u64,
-    /// The session; a newer one fences this one.
+    /// The producer session. A higher epoch fences this one.
     pub epoch: u32,
     /// Sequence of the batch's first event. Sequences count events; the first of a session is 0.
     pub first_sequence: u64,
 }
 
-/// What the shard writes into the header of a batch that it stores.
+/// The header fields that the shard sets when it stores a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// The topic's id.
@@ -46,11 +46,11 @@ pub struct Stamp {
 pub struct Header {
     /// Bytes of the whole batch, header included.
     pub len: u32,
-    /// CRC-32C of the body, made once by the packer.
+    /// CRC-32C of the body, computed once by the packer.
     pub body_crc: u32,
     /// How its records are compressed.
     pub compression: Compression,
-    /// The topic's id; 0: not said.
+    /// The topic's ID, or 0 if unspecified.
     pub topic: u32,
     /// The partition's index.
     pub partition: u32,
@@ -64,19 +64,19 @@ pub struct Header {
     pub raft_index: u64,
     /// The earliest time of its events, milliseconds since 1970.
     pub min_time_ms: i64,
-    /// The latest.
+    /// The latest event time.
     pub max_time_ms: i64,
-    /// Who packed it, if it is to be stored once.
+    /// The producer, if the batch is to be deduplicated.
     pub producer: Option<Producer>,
-    /// Log time when it was stored; before that, when it is to be stored at the earliest (0: at once).
+    /// In a stored batch, the log time. Before that, the earliest time at which to store the batch, or 0 for no delay.
     pub log_time_ms: i64,
 }
 
 impl Header {
-    /// Reads the header at the start of `bytes`, which may go on after it and after the batch.
+    /// Parses the header at the start of `bytes`, ignoring any data after it.
     ///
-    /// Checks its CRC, version, reserved fields and limits, that the table fits in `len`, and that offsets,
-    /// sequences and times do not run over. The body is not looked at.
+    /// Checks the CRC, version, reserved fields and limits, that the envelope table fits in `len`, that offsets and
+    /// sequences do not overflow, and that the time range is ordered. The body is not checked.
     pub fn read(bytes: &[u8]) -> Result<Header, BatchError> {
         let truncated = BatchError::Truncated { needed: HEADER_BYTES, have: bytes.len() };
         let raw: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(truncated)?;
@@ -107,7 +107,7 @@ impl Header {
         Ok(header)
     }
 
-    /// The header's bytes, its CRC computed.
+    /// Encodes the header and computes its CRC.
     pub fn write(&self) -> [u8; HEADER_BYTES] {
         let mut raw = [0; HEADER_BYTES];
         let mut put = |at: usize, field: &[u8]| raw[at..at + field.len()].copy_from_slice(field);
@@ -200,7 +200,7 @@ impl Header {
     }
 }
 
-/// Returns the compression, if this build knows all that the header says.
+/// Checks the version and the reserved fields, and returns the compression.
 fn check_kind(raw: &[u8; HEADER_BYTES]) -> Result<Compression, BatchError> {
     if raw[12] != VERSION {
         return Err(BatchError::Version(raw[12]));

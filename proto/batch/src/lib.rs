@@ -43,40 +43,41 @@ pub use record::{RecordScan, is_event, scan_record};
 pub use reply::{CORRELATION_ID, REPLY_TO, reply_to};
 pub use weft_proto::v1::Compression;
 
-/// The largest event, encoded.
+/// Maximum size of an encoded event.
 pub const EVENT_BYTES_MAX: usize = 8 << 20;
 
-/// What a record may have beside its event: the time, where the packer fills it in. It counts towards no limit of events.
+/// Maximum bytes that the packer adds to a record when it fills in the time. They do not count towards event size
+/// limits.
 pub const TIME_BYTES_MAX: usize = 11;
 
-/// The largest batch, header included: one event of the largest size always fits.
+/// Maximum size of a batch, header included. One event of the maximum size always fits.
 pub const BATCH_BYTES_MAX: usize = EVENT_BYTES_MAX + (64 << 10);
 
-/// The most events in one batch.
+/// Maximum number of events in one batch.
 pub const BATCH_EVENTS_MAX: usize = 65_536;
 
 /// Maximum number of batches in one request that restores a partition.
 pub const RESTORE_BATCHES_MAX: usize = 4_096;
 
-/// The type of an event that says that its key is gone, in a compacted topic. It has a key and no data.
+/// The event type that deletes a key from a compacted topic. A tombstone has a key and no data.
 pub const TOMBSTONE: &str = "weft.tombstone";
 
 /// The header that holds an event's time in RFC 3339 form, where `time_ms` cannot. With it, a `time_ms` of 0 is the Unix epoch.
 pub const EXACT_TIME: &str = "weft-exact-time";
 
-/// The longest key.
+/// Maximum length of a key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 
-/// The longest id, source, type, subject or datacontenttype.
+/// Maximum length of `id`, `source`, `type`, `subject` and `datacontenttype`.
 pub const ATTRIBUTE_BYTES_MAX: usize = 4 << 10;
 
-/// The most headers of one event.
+/// Maximum number of headers in one event.
 pub const HEADERS_MAX: usize = 64;
 
-/// The longest name of a header.
+/// Maximum length of a header name.
 pub const HEADER_NAME_BYTES_MAX: usize = 128;
 
-/// Names and values of all headers of one event together.
+/// Maximum total size of the header names and values of one event.
 pub const HEADERS_BYTES_MAX: usize = 16 << 10;
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::{
 /// Field number of `time_ms` in `weft.v1.Event`.
 const TIME_FIELD: u32 = 8;
 
-/// When a packer calls a batch full. Values above the crate's own limits count as those.
+/// The limits at which a batch is full. Values above the format's own limits are clamped.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Bytes of a batch, header included; a single event may exceed it.
@@ -22,9 +22,9 @@ pub struct Limits {
     pub batch_events: usize,
     /// Bytes of one encoded event.
     pub event_bytes: usize,
-    /// An event with an id has a batch of its own, which is not compressed: for topics with a window for ids.
+    /// Packs each event with an ID into an uncompressed batch of its own, as deduplicating topics require.
     pub ids_alone: bool,
-    /// How records are compressed, where that makes them smaller. All limits are for what they have before it.
+    /// Applied only if it makes the records smaller. All limits apply to uncompressed sizes.
     pub compression: Compression,
 }
 
@@ -40,19 +40,19 @@ impl Default for Limits {
     }
 }
 
-/// Packs events into batches, one after the other.
+/// Packs events into successive batches.
 #[derive(Debug)]
 pub struct Packer {
     limits: Limits,
     rows: Vec<Row>,
     records: BytesMut,
-    /// When the events packed so far are to be delivered; 0: at once.
+    /// The delivery time that all events in the batch share, or 0 for no delay.
     deliver_at_ms: i64,
-    /// What is packed takes no company.
+    /// The batch holds an event that must be alone in it (see `Limits::ids_alone`).
     alone: bool,
 }
 
-/// An envelope whose time delta is known only when the batch is whole.
+/// An envelope whose time delta is known only when the batch is finished.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     envelope: Envelope,
@@ -60,7 +60,7 @@ struct Row {
 }
 
 impl Packer {
-    /// A packer with nothing in it.
+    /// Creates an empty packer.
     pub fn new(limits: Limits) -> Packer {
         let limits = Limits {
             batch_bytes: limits.batch_bytes.min(BATCH_BYTES_MAX),
@@ -71,11 +71,11 @@ impl Packer {
         Packer { limits, rows: Vec::new(), records: BytesMut::new(), deliver_at_ms: 0, alone: false }
     }
 
-    /// Adds an event. One without a time gets `now_ms` (milliseconds since 1970) into its record.
+    /// Adds an event. If it has no time, its record gets `now_ms` (Unix time in milliseconds).
     ///
     /// # Errors
-    /// `Full`: finish the batch and push again; also for an event that is to be delivered at another time than those before. All others: the event can never be packed. Neither changes
-    /// what is packed so far.
+    /// `Full` if the event does not fit or has a different delivery time: finish the batch and push it again. Any other
+    /// error means that the event can never be packed. An error leaves the batch unchanged.
     pub fn push(&mut self, event: &Event, now_ms: i64) -> Result<(), BatchError> {
         let mut bytes = check_event(event)?;
         if bytes > self.limits.event_bytes && !crate::is_copy_of_largest(event, self.limits.event_bytes) {
@@ -132,10 +132,7 @@ impl Packer {
         self.records.reserve(record_bytes);
     }
 
-    /// Adds a record as another batch had it, whose event is from `time_ms`, to be delivered at once.
-    ///
-    /// # Errors
-    /// `Full`: finish the batch and push again.
+    /// Adds an encoded record from another batch, without a delivery delay. `time_ms` is the event's time.
     pub fn push_record(&mut self, envelope: Envelope, record: &[u8], time_ms: i64) -> Result<(), BatchError> {
         if !self.fits(record.len()) || self.deliver_at_ms != 0 {
             return Err(BatchError::Full);
@@ -161,11 +158,11 @@ impl Packer {
         self.rows.is_empty()
     }
 
-    /// The batch; the packer is empty again and keeps its memory. `target`: topic id and partition index, if the
-    /// packer knows them.
+    /// Returns the batch and empties the packer, which keeps its buffers. `target` is the topic ID and partition index,
+    /// if known.
     ///
     /// # Errors
-    /// `Empty`; `Range` if the sequence runs over. What is packed stays.
+    /// `Empty`, or `Range` if the sequence overflows. The packed events are retained.
     pub fn finish(&mut self, target: Option<(u32, u32)>, producer: Option<Producer>) -> Result<Bytes, BatchError> {
         let (topic, partition) = target.unwrap_or_default();
         let mut header = Header {

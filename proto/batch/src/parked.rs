@@ -37,7 +37,7 @@ pub fn is_header(name: &str, value: &str) -> bool {
     }
 }
 
-/// Returns what an event and its dead-letter copies have in common: everything but these headers, the TTL and the delay.
+/// Returns the fields that an event shares with its dead-letter copies: all but these headers, the TTL and the delay.
 pub fn content(mut event: Event) -> Event {
     event.headers.retain(|name, value| !is_header(name, value));
     Event { ttl_s: 0, deliver_at_ms: 0, ..event }

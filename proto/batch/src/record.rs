@@ -14,7 +14,7 @@ const DECODED_HEADERS_MAX: usize = 4 * HEADERS_MAX;
 pub enum RecordScan {
     /// It decodes as an `Event` whose key, attributes and headers are within their limits.
     Valid,
-    /// It is malformed, over a limit or unusual. Decoding it is cheap, and tells which.
+    /// It is malformed, over a limit or unusual. Decoding it to find out which is cheap.
     Suspect,
     /// It has far more than [`HEADERS_MAX`] headers.
     TooManyHeaders,

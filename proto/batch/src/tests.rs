@@ -1,4 +1,4 @@
-//! Batches packed, read back, and damaged.
+//! Round trips, limits and corruption of batches.
 
 use std::ops::Range;
 
@@ -44,7 +44,7 @@ fn the_golden_batch_does_not_change() {
     assert_eq!(hex(&small()), GOLDEN);
 }
 
-/// What the shard makes of it, as segments hold it.
+/// Segments store this header, so its encoding must be stable.
 #[test]
 fn the_stamped_header_does_not_change() {
     let batch = Batch::parse(small()).unwrap();
@@ -54,10 +54,10 @@ fn the_stamped_header_does_not_change() {
 
 #[test]
 fn keys_stay_in_their_partitions() {
-    let places = |key: &str| [1, 2, 8, 64, 1024].map(|partitions| hashing::partition_of(key.as_bytes(), partitions));
-    assert_eq!(places(""), [0, 0, 0, 52, 241]);
-    assert_eq!(places("N14228"), [0, 1, 1, 1, 397]);
-    assert_eq!(places("NA"), [0, 1, 6, 29, 727]);
+    let partitions_for = |key: &str| [1, 2, 8, 64, 1024].map(|partitions| hashing::partition_of(key.as_bytes(), partitions));
+    assert_eq!(partitions_for(""), [0, 0, 0, 52, 241]);
+    assert_eq!(partitions_for("N14228"), [0, 1, 1, 1, 397]);
+    assert_eq!(partitions_for("NA"), [0, 1, 6, 29, 727]);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_stamp_changes_the_header_alone() {
     assert_eq!(read, batch.header().stamped(stamp));
     assert_eq!(read.end_offset(), 1002);
     assert_eq!(stored[HEADER_BYTES..], batch.bytes()[HEADER_BYTES..]);
-    // A reader of a segment sees what follows, too.
+    // A segment reader passes a buffer that extends past the batch.
     let mut longer = stored.to_vec();
     longer.extend_from_slice(&[1, 2, 3]);
     assert_eq!(Header::read(&longer).unwrap(), read);
@@ -96,7 +96,7 @@ fn a_stamp_changes_the_header_alone() {
 }
 
 #[test]
-fn a_part_of_a_batch_has_its_events_where_they_were() {
+fn batch_parts_keep_offsets_and_sequences() {
     let mut packer = Packer::new(Limits::default());
     let events: Vec<_> = (1..=5u8).map(|n| event(&n.to_string(), &vec![n; n.into()], i64::from(n) * 10)).collect();
     events.iter().for_each(|event| packer.push(event, 0).unwrap());
@@ -118,7 +118,7 @@ fn a_part_of_a_batch_has_its_events_where_they_were() {
     assert_eq!(part.header(), &expected);
     assert_eq!((0..3).map(|place| part.decode(place).unwrap()).collect::<Vec<_>>(), events[1..4]);
     assert_eq!(part.envelopes().collect::<Vec<_>>(), whole.envelopes().skip(1).take(3).collect::<Vec<_>>());
-    // In one step or in two, it is the same.
+    // A part of a part equals the same range taken from the whole batch.
     assert_eq!(parts(&part, &[0..1, 2..3]), parts(&whole, &[1..2, 3..4]));
     assert_eq!(parts(&whole, &[0..5, 4..5])[0], *whole.bytes());
 }
@@ -139,7 +139,7 @@ fn the_packer_keeps_its_limits() {
     assert_eq!(packer.finish(None, Some(over)), Err(BatchError::Range("first_sequence")));
     assert_eq!(packer.finish(None, None).unwrap().len(), check(&packer_twice()).unwrap().len as usize);
     assert!(packer.is_empty());
-    // A single event may be larger than the batch's limit, if it is an event at all.
+    // A single event may exceed the batch limit, as long as it is within the event limit.
     packer.push(&event("", &[0; 190], 1), 1).unwrap();
 
     fn packer_twice() -> Bytes {
@@ -196,7 +196,7 @@ fn times_far_apart_saturate() {
     assert_eq!(batch.decode(1).unwrap().time_ms, i64::MAX);
 }
 
-/// Re-makes the header CRC, so that what lies behind it is reached.
+/// Recomputes the header CRC, so that parsing reaches the later checks.
 fn resealed(mut bytes: Vec<u8>) -> Bytes {
     let crc = crc32c::crc32c(&bytes[8..HEADER_BYTES]);
     bytes[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -232,7 +232,7 @@ fn hostile_headers_are_errors() {
 }
 
 #[test]
-fn a_flip_of_any_bit_is_found() {
+fn detects_every_bit_flip_and_truncation() {
     let good = small();
     for bit in 0..good.len() * 8 {
         let mut bytes = good.to_vec();
@@ -342,7 +342,7 @@ fn events_of_one_time_share_a_batch() {
     assert_eq!((batch.count(), batch.header().log_time_ms), (2, 9_000));
     assert_eq!(batch.envelopes().map(|envelope| envelope.ttl_s).collect::<Vec<_>>(), [60, 0]);
 
-    // As they are packed once more when their time has come.
+    // Repack the records, as the shard does when they are due.
     for ((_, record), envelope) in batch.records().unwrap().zip(batch.envelopes()) {
         packer.push_record(envelope, &record, 5).unwrap();
     }
@@ -351,7 +351,7 @@ fn events_of_one_time_share_a_batch() {
 }
 
 #[test]
-fn events_with_ids_are_packed_alone_where_ids_count() {
+fn ids_alone_gives_each_id_its_own_batch() {
     let mut packer = Packer::new(Limits { ids_alone: true, ..Limits::default() });
     let event = |id: &str| Event { id: id.into(), ..Event::default() };
     for (id, packed) in [("", 1), ("", 2), ("a", 1), ("b", 1), ("", 1), ("", 2)] {

@@ -11,8 +11,8 @@ pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text)
 }
 
-/// Text of a client for an error: its beginning, on one line.
-pub(crate) fn shown(text: &str) -> String {
+/// Truncates and escapes client-supplied text for use in a one-line error message.
+pub(crate) fn shown/*=>excerpt*/(text: &str) -> String {
     const CHARACTERS_MAX: usize = 64;
     let mut shown: String = text.chars().take(CHARACTERS_MAX).flat_map(char::escape_debug).collect();
     if text.chars().nth(CHARACTERS_MAX).is_some() {

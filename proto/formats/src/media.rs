@@ -1,16 +1,16 @@
-//! Media types, as far as it matters what they say of data.
+//! Classifies media types as JSON or text.
 
 /// `type/subtype` of a content type, without parameters. Compare it without regard to case.
 pub(crate) fn essence(content_type: &str) -> &str {
     content_type.split(';').next().unwrap_or_default().trim()
 }
 
-/// Whether a content type says JSON: its subtype is `json` or ends with `+json`.
+/// Returns whether the subtype is `json` or ends with `+json`.
 pub(crate) fn is_json(content_type: &str) -> bool {
     subtype(content_type).is_some_and(|subtype| format_of(&subtype) == "json")
 }
 
-/// Whether data of a content type is text in UTF-8, if it is what it says.
+/// Returns whether a content type denotes UTF-8 text.
 pub(crate) fn is_text(content_type: &str) -> bool {
     const FORMATS: [&str; 8] =
         ["xml", "yaml", "toml", "javascript", "graphql", "sql", "x-ndjson", "x-www-form-urlencoded"];
@@ -24,7 +24,7 @@ fn subtype(content_type: &str) -> Option<String> {
     essence(content_type).split_once('/').map(|(_, subtype)| subtype.to_ascii_lowercase())
 }
 
-/// `xml` of `atom+xml`.
+/// Returns a subtype's suffix, such as `xml` for `atom+xml`, or the whole subtype if it has none.
 fn format_of(subtype: &str) -> &str {
     subtype.rsplit('+').next().unwrap_or_default()
 }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_types_tell_json_and_text() {
+    fn classifies_json_and_text_types() {
         for json in ["application/json", "Application/JSON; charset=utf-8", "application/geo+json", "text/json"] {
             assert!(is_json(json), "{json}");
         }

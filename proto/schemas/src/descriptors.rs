@@ -1,12 +1,12 @@
-//! Protobuf descriptors that come from outside. `prost-reflect` panics where they are not as a compiler makes them.
+//! Validates untrusted protobuf descriptors. `prost-reflect` panics on some descriptors that no compiler would produce.
 
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
-/// Files of descriptors as one pool, whose messages can be decoded.
+/// Builds a descriptor pool whose messages are safe to decode.
 ///
 /// # Errors
-/// One sentence: they do not fit together, or no compiler has made them, or one of editions, which are not known here.
+/// The files are inconsistent, have a malformed map entry, or use editions, which are not supported.
 pub fn pool(files: Vec<FileDescriptorProto>) -> Result<DescriptorPool, String> {
     if let Some(file) = files.iter().find(|file| !matches!(file.syntax(), "" | "proto2" | "proto3")) {
         return Err(format!("{} has the syntax {:?}: use proto2 or proto3", file.name(), file.syntax()));
@@ -18,7 +18,7 @@ pub fn pool(files: Vec<FileDescriptorProto>) -> Result<DescriptorPool, String> {
     Ok(pool)
 }
 
-/// Whether a message has a key that can be one, a value, and nothing else.
+/// Returns whether a map entry has exactly two singular fields: a key of a valid key type, and a value.
 fn is_entry(message: &MessageDescriptor) -> bool {
     let no_key = |kind| matches!(kind, Kind::Double | Kind::Float | Kind::Bytes | Kind::Message(_) | Kind::Enum(_));
     let single = |number| message.get_field(number).filter(|field| !field.is_list() && !field.is_map());

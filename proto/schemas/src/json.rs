@@ -1,4 +1,4 @@
-//! JSON Schema: events are checked, and versions compared, by the crate `jsonschema`.
+//! JSON Schema validation and compatibility, built on the `jsonschema` crate.
 
 mod changes;
 mod patterns;
@@ -19,15 +19,16 @@ pub use warnings::json_schema_warnings;
 
 use crate::{Compatibility, Fault, Origin, at, essence, fault, is_json, shown};
 
-/// Steps that the check of any event may take: a step looks at one value once.
+/// The base step budget for validating one event. A step is one access to one value.
 pub const STEPS_MIN: u64 = 100_000;
-/// Steps more for each byte of the event.
+/// Additional steps per byte of event data.
 pub const STEPS_PER_BYTE: u64 = 64;
-/// Levels of an event times the levels of its schema that look at one value: a validator calls itself for each.
+/// Bounds the validator's recursion: the data's depth multiplied by the nesting of the subschemas that apply to one
+/// value.
 const CALLS_MAX: u32 = 500;
-/// Memory for the errors from which the one that is told is chosen.
+/// Memory for the errors that the library collects before it reports one.
 const ERRORS_BYTES_MAX: usize = 16 << 20;
-/// Memory of one error, without its path and what it quotes of the schema.
+/// Estimated size of one error, excluding its path and its copy of the schema.
 const ERROR_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
@@ -136,11 +137,11 @@ impl Json {
     }
 }
 
-/// How far data goes down.
+/// The depth of a JSON value.
 #[derive(Clone, Copy, Default)]
 struct Extent {
     levels: u32,
-    /// Of the longest path.
+    /// Length of the longest path.
     path_bytes: usize,
 }
 

@@ -1,7 +1,11 @@
 //! Topic schemas: validates event data, and checks whether a new schema version is compatible with the previous one.
 //!
-//! The crate does no network or disk I/O, and malformed input returns an error instead of panicking. See docs/events/schemas.md for
-//! the validation and compatibility rules.
+//! A [`Schema`] is compiled from a JSON Schema, protobuf descriptors or a Thrift description. [`Schema::check`]
+//! validates an event's data, and [`Schema::may_follow`] compares two versions under a [`Compatibility`] rule.
+//!
+//! Schemas and data both come from clients, so the work and memory of each operation are bounded by named limits. The
+//! crate does no network or disk I/O, and malformed input returns an error instead of panicking. See
+//! docs/events/schemas.md for the rules.
 
 mod descriptors;
 mod json;
@@ -17,14 +21,14 @@ pub use protobuf::NAME_BYTES_MAX;
 use serde::de::IgnoredAny;
 pub use weft_transcode::Fault;
 
-/// The largest data that is checked: 1 MiB. In memory it takes many times that while it is.
+/// Maximum size of the data to validate. Validation needs many times that much memory.
 pub const DATA_BYTES_MAX: usize = 1 << 20;
 /// Messages and fields that one comparison of protobuf or Thrift versions may visit (`schema_comparison_steps_max`).
 pub const COMPARISON_STEPS_MAX: usize = 100_000;
-/// Characters of a message that come from a schema or from data.
-const SHOWN_CHARS_MAX: usize = 300;
+/// Maximum number of characters that an error message quotes from a schema or from data.
+const SHOWN_CHARS_MAX/*=>EXCERPT_CHARS_MAX*/: usize = 300;
 
-/// A schema, ready to check data. To make one takes up to some milliseconds.
+/// A compiled schema. Compilation can take a few milliseconds.
 #[derive(Debug)]
 pub struct Schema(Kind);
 
@@ -45,32 +49,35 @@ pub enum Origin {
 }
 
 impl Schema {
-    /// A JSON Schema, of any draft from 4 on; 2020-12 if it names none.
+    /// Compiles a JSON Schema of draft 4 or later. The default draft is 2020-12.
     ///
     /// # Errors
-    /// It is no JSON, no schema, refers to another document, or has a pattern or references that could take long.
+    /// The text is not a valid schema, refers to another document, or has patterns or references that are too
+    /// expensive.
     pub fn json(text: &[u8], origin: Origin) -> Result<Schema, Fault> {
         json::Json::new(strip_bom(text), origin).map(|schema| Schema(Kind::Json(schema)))
     }
 
-    /// A protobuf message. `descriptors`: an encoded `google.protobuf.FileDescriptorSet` with all imports; `message`: its full
-    /// name.
+    /// Compiles a protobuf schema. `descriptors` is an encoded `google.protobuf.FileDescriptorSet` with all imports,
+    /// and `message` is the message's full name.
     ///
     /// # Errors
-    /// They are no descriptors, an import is missing, or there is no such message.
+    /// The descriptors are invalid, or an import or the message is missing.
     pub fn protobuf(descriptors: &[u8], message: &str, origin: Origin) -> Result<Schema, Fault> {
         protobuf::Protobuf::new(descriptors, message, origin).map(|schema| Schema(Kind::Protobuf(schema)))
     }
 
-    /// A Thrift struct. `description`: what `thrift --gen json:merge` writes of an IDL; `name`: that of the struct there.
+    /// Compiles a Thrift schema. `description` is the output of `thrift --gen json:merge`, and `name` selects a struct
+    /// in it.
     ///
     /// # Errors
-    /// It is no such description, a type is missing in it, or there is no such struct.
+    /// The description is invalid, or the struct or a referenced type is missing.
     pub fn thrift(description: &[u8], name: &str) -> Result<Schema, Fault> {
         thrift::Thrift::new(description, name).map(|schema| Schema(Kind::Thrift(schema)))
     }
 
-    /// The content type of data that came without one, if it is what the schema is of. It may be older than the schema.
+    /// Infers the content type of data that has none. Returns `None` if the data is not in the schema's format, which
+    /// is possible for events that predate the schema.
     pub fn content_type_of(&self, data: &[u8]) -> Option<&'static str> {
         match &self.0 {
             Kind::Json(_) => json_content_type(data),
@@ -81,7 +88,7 @@ impl Schema {
         }
     }
 
-    /// The message that events are, of a protobuf schema.
+    /// Returns the events' message type, if this is a protobuf schema.
     pub fn message(&self) -> Option<&MessageDescriptor> {
         match &self.0 {
             Kind::Protobuf(schema) => Some(schema.message()),
@@ -89,12 +96,13 @@ impl Schema {
         }
     }
 
-    /// Checks the data of an event, at most [`DATA_BYTES_MAX`]. `content_type`: its `datacontenttype`; empty for what the schema
-    /// is of: JSON, protobuf's binary form, or a binary protocol of Thrift.
+    /// Validates an event's data of at most [`DATA_BYTES_MAX`]. `content_type` is the event's `datacontenttype`. If it
+    /// is empty, the schema's native format is assumed: JSON, binary protobuf, or Thrift's binary or compact protocol.
     ///
     /// # Errors
-    /// The first fault with its path: a JSON pointer (`/items/0/price`), or a field (`items[0].price`). Also where a JSON Schema
-    /// would take more than [`STEPS_MIN`] steps and [`STEPS_PER_BYTE`] for each byte.
+    /// Returns the first violation with its path: a JSON pointer (`/items/0/price`) or a field path (`items[0].price`).
+    /// JSON Schema validation also fails if it needs more than [`STEPS_MIN`] steps plus [`STEPS_PER_BYTE`] per byte of
+    /// data.
     pub fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
         let mut unlimited = u64::MAX;
         self.check_within(content_type, data, &mut unlimited).expect("validation has its own, lower limit")
@@ -120,10 +128,10 @@ impl Schema {
         }
     }
 
-    /// Whether this schema may come after `old`, by a rule that is not `None`.
+    /// Checks that this schema is a compatible successor of `old` under `rule`.
     ///
     /// # Errors
-    /// What breaks the rule, and where in the schema; also where that cannot be judged.
+    /// Returns the incompatible change and its path in the schema. It also fails if compatibility cannot be determined.
     pub fn may_follow(&self, old: &Schema, rule: Compatibility) -> Result<(), Fault> {
         match (&self.0, &old.0) {
             (Kind::Json(new), Kind::Json(old)) => new.may_follow(old, rule),
@@ -178,12 +186,12 @@ impl ComparisonBudget {
     }
 }
 
-/// What the versions of a topic's schema have in common.
+/// The compatibility rule between successive versions of a topic's schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compatibility {
-    /// Who knows the new version can read what fits the old one.
+    /// Readers of the new version can read data that is valid in the old one.
     Backward,
-    /// Who knows the old version can read what fits the new one.
+    /// Readers of the old version can read data that is valid in the new one.
     Forward,
     /// Both.
     Full,
@@ -199,7 +207,7 @@ impl Compatibility {
     }
 }
 
-/// A fault of the whole.
+/// Creates an error without a path.
 fn fault(reason: impl Into<String>) -> Fault {
     at("", reason)
 }
@@ -208,13 +216,13 @@ fn at(path: impl Into<String>, reason: impl Into<String>) -> Fault {
     Fault { path: path.into(), reason: reason.into() }
 }
 
-/// The path of a field that is in another one.
+/// Appends a field name to a dotted path.
 fn joined(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
-/// What a message shows of a text that may be long: its beginning, on one line.
-fn shown(text: &str) -> String {
+/// Truncates text and puts it on one line, for an error message.
+fn shown/*=>excerpt*/(text: &str) -> String {
     let mut shown: String = text.chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
     if text.chars().nth(SHOWN_CHARS_MAX).is_some() {
         shown.push('…');

@@ -15,7 +15,7 @@ use self::fields::{FieldRules, Required};
 pub use self::names::NAME_BYTES_MAX;
 use crate::{Compatibility, Fault, Origin, at, essence, fault, is_json, pool, shown, strip_bom};
 
-/// Said of data that came without a content type: most often it is JSON.
+/// A hint for invalid data without a content type, which is most often JSON.
 const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf message; for JSON, set application/json, as with \
              weft publish --content-type application/json";
 

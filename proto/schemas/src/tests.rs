@@ -1,4 +1,4 @@
-//! What fits a schema, and which versions are compatible.
+//! Validation and compatibility tests, and their shared helpers.
 
 use proptest::prelude::*;
 use prost::Message;
@@ -25,7 +25,7 @@ fn descriptors(source: &str) -> Vec<u8> {
     compiler.include_imports(true).open_file("shop.proto").expect("it compiles").encode_file_descriptor_set()
 }
 
-/// The one file there is.
+/// Resolves every file name to the same file.
 struct Only(protox::file::File);
 
 impl protox::file::FileResolver for Only {
@@ -46,11 +46,11 @@ fn order(fields: &str) -> Schema {
 }
 
 fn message(schema: &Schema) -> MessageDescriptor {
-    let Kind::Protobuf(schema) = &schema.0 else { panic!("it is no protobuf") };
+    let Kind::Protobuf(schema) = &schema.0 else { panic!("not a protobuf schema") };
     schema.message().clone()
 }
 
-fn told(result: Result<(), Fault>) -> String {
+fn told/*=>error_text*/(result: Result<(), Fault>) -> String {
     result.expect_err("it is refused").to_string()
 }
 
@@ -69,7 +69,7 @@ fn json_must_be_valid() {
 }
 
 #[test]
-fn what_is_no_schema_is_refused() {
+fn rejects_invalid_schemas() {
     let refused = |text: &str, part: &str| {
         let fault = Schema::json(text.as_bytes(), Origin::New).expect_err("it is refused").to_string();
         assert!(fault.contains(part), "{fault}");
@@ -108,9 +108,10 @@ fn protobuf_is_read_in_both_forms_and_has_no_unknown_fields() {
 fn json_schemas_are_compared_as_sets_of_values() {
     let object = |properties: Value, required: Value, more: Value| json!({"type": "object", "properties": properties, "required": required, "additionalProperties": more});
     let closed = |properties, required| object(properties, required, json!(false));
-    let (a, b) = (json!({"a": {"type": "string"}}), json!({"a": {"type": "string"}, "b": {"type": "integer"}}));
+    let a = json!({"a": {"type": "string"}});
+    let b = json!({"a": {"type": "string"}, "b": {"type": "integer"}});
     let items = |item: Value| json!({"items": {"properties": {"p": item}}});
-    // Old, new, whether the new one reads the old, and the old one the new; where that breaks.
+    // The old schema, the new schema, (backward, forward) compatibility, and the path of the expected error.
     let cases = [
         (closed(a.clone(), json!([])), closed(b.clone(), json!([])), (true, false), "/properties/b"),
         (
@@ -148,7 +149,7 @@ fn json_schemas_are_compared_as_sets_of_values() {
 #[test]
 fn protobuf_messages_change_by_the_rules_of_the_wire() {
     let both = (true, true);
-    // Old, new, whether the new one reads the old, and the old one the new; what is said if not.
+    // The old fields, the new fields, (backward, forward) compatibility, and the expected error.
     let cases = [
         ("int32 a = 1;", "int32 a = 1; repeated Item b = 2;", both, ""),
         ("int32 a = 1; int32 b = 2;", "int32 a = 1; reserved 2;", both, ""),
@@ -256,7 +257,7 @@ fn messages() -> impl Strategy<Value = String> {
     })
 }
 
-/// A message with something in each field.
+/// Builds a message with every field set.
 fn filled(of: &MessageDescriptor) -> DynamicMessage {
     let mut message = DynamicMessage::new(of.clone());
     for field in of.fields() {
@@ -278,7 +279,7 @@ fn filled(of: &MessageDescriptor) -> DynamicMessage {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_500))]
 
-    /// Whatever the library of the comparison thinks: what is valid stays valid.
+    /// Cross-checks the library's comparison against validation: valid data stays valid.
     #[test]
     fn json_that_fits_the_old_version_fits_a_compatible_one(
         old in schemas(), new in schemas(), data in prop::collection::vec(values(), 20)
@@ -286,7 +287,7 @@ proptest! {
         let old = of_json(&old);
         let new = of_json(&new);
         let compatible = new.may_follow(&old, Compatibility::Backward).is_ok();
-        prop_assert_eq!(compatible, old.may_follow(&new, Compatibility::Forward).is_ok(), "one is the other, turned round");
+        prop_assert_eq!(compatible, old.may_follow(&new, Compatibility::Forward).is_ok(), "backward mirrors forward");
         for data in data.iter().map(|data| data.to_string()).filter(|_| compatible) {
             prop_assert!(old.check("", data.as_bytes()).is_err() || new.check("", data.as_bytes()).is_ok(), "{}", data);
         }
@@ -335,7 +336,7 @@ fn fuzz_schemas() {
     });
 }
 
-/// Data comes from everybody.
+/// Event data is untrusted too.
 #[test]
 fn fuzz_data() {
     let schemas = [

@@ -20,7 +20,7 @@ const FORMS: [(Protocol, &str); 2] = [
 #[derive(Debug)]
 pub(crate) struct Thrift {
     description: Description,
-    /// The struct that events are.
+    /// The name of the events' struct.
     name: String,
 }
 
@@ -132,7 +132,7 @@ impl Thrift {
             }
             (Type::Map(key, value), Value::Object(members)) => {
                 return each(members, |(its_key, its_value)| {
-                    // Names of JSON are text, whatever they are in the IDL.
+                    // JSON object keys are strings, whatever the key type in the IDL.
                     let its_key = match &**key {
                         Type::Text | Type::Binary | Type::Uuid => Value::from(its_key.as_str()),
                         _ => serde_json::from_str(its_key).unwrap_or_default(),
@@ -158,7 +158,7 @@ impl Thrift {
     }
 }
 
-/// Whether a struct has what it must have.
+/// Checks that all required fields are present, and that a union has exactly one.
 fn complete(name: &str, of: &Struct, seen: &BTreeSet<i16>) -> Result<(), Fault> {
     if let Some(missing) = of.required.iter().find(|id| !seen.contains(*id)) {
         return Err(fault(format!("it lacks {}, which {name} requires", of.fields[missing].name)));
@@ -170,18 +170,18 @@ fn complete(name: &str, of: &Struct, seen: &BTreeSet<i16>) -> Result<(), Fault> 
 }
 
 fn each<T>(elements: impl IntoIterator<Item = T>, check: impl Fn(T) -> Result<(), Fault>) -> Result<(), Fault> {
-    for (place, element) in elements.into_iter().enumerate() {
-        check(element).map_err(|wrong| at(format!("[{place}]{}", wrong.path), wrong.reason))?;
+    for (index, element) in elements.into_iter().enumerate() {
+        check(element).map_err(|error| at(format!("[{index}]{}", error.path), error.reason))?;
     }
     Ok(())
 }
 
-/// A fault of what is in a field. Paths are made only where there is one.
-fn inside(field: &str, wrong: Fault) -> Fault {
-    at(format!(".{}{}", shown(field), wrong.path), wrong.reason)
+/// Prepends a field name to an error's path. Paths are built only on failure.
+fn inside(field: &str, error: Fault) -> Fault {
+    at(format!(".{}{}", shown(field), error.path), error.reason)
 }
 
-/// A fault as publishers see it.
-fn whole(wrong: Fault) -> Fault {
-    at(wrong.path.trim_start_matches('.'), wrong.reason)
+/// Removes the leading dot from a finished path.
+fn whole(error: Fault) -> Fault {
+    at(error.path.trim_start_matches('.'), error.reason)
 }

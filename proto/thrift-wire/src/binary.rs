@@ -1,4 +1,4 @@
-//! Values in the binary protocol: fixed widths, the highest byte first.
+//! Values in the binary protocol: fixed-width and big-endian.
 //!
 //! Source: apache/thrift, doc/specs/thrift-binary-protocol.md.
 
@@ -51,12 +51,12 @@ fn count(cursor: &mut Cursor<'_>) -> Result<u32, Error> {
     u32::try_from(length).map_err(|_| Error::Length { what: "a container", length: length.into() })
 }
 
-/// Empty containers may say 0, no type, for their elements: those that were read from the compact protocol do.
+/// An empty container may have the element type 0 (none), for example if it was read from the compact protocol.
 fn element(code: u8, count: u32) -> Result<Kind, Error> {
     if code == 0 && count == 0 { Ok(Kind::I8) } else { Kind::of_binary(code) }
 }
 
-/// Bytes of each value of a kind, if they all have as many.
+/// Returns the encoded size of a fixed-width type.
 pub(crate) fn width(kind: Kind) -> Option<usize> {
     match kind {
         Kind::Bool | Kind::I8 => Some(1),

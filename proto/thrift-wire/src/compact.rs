@@ -1,4 +1,4 @@
-//! Values in the compact protocol: varints, and field ids as the distance from the last one.
+//! Values in the compact protocol: varints, and field IDs as deltas from the previous ID.
 //!
 //! Source: apache/thrift, doc/specs/thrift-compact-protocol.md.
 
@@ -6,10 +6,11 @@ use crate::Error;
 use crate::cursor::{Cursor, put_varint, put_zigzag};
 use crate::value::{Kind, Value};
 
-/// A list of as many elements or more says their number in a varint.
+/// A list with at least this many elements stores its size in a separate varint.
 const SHORT_COUNT_MAX: u32 = 15;
 
-/// The next field's type and id, and its value if that is a bool: its type says it. `None` at the end of the struct.
+/// Reads the next field's type and ID, and for a bool the value, which is encoded in the type. Returns `None` at the
+/// end of the struct.
 pub(crate) fn field(cursor: &mut Cursor<'_>, last_id: i16) -> Result<Option<(Kind, i16, Option<bool>)>, Error> {
     let byte = cursor.u8()?;
     let distance = byte >> 4;
@@ -66,7 +67,7 @@ pub(crate) fn value<'a>(kind: Kind, cursor: &mut Cursor<'a>) -> Result<Value<'a>
 
 fn count(cursor: &mut Cursor<'_>) -> Result<u32, Error> {
     let count = cursor.varint(32)?;
-    // Readers take it for an i32.
+    // Thrift libraries read the count as an i32.
     let length = i64::from(count as u32 as i32);
     u32::try_from(length).map_err(|_| Error::Length { what: "a container", length })
 }
@@ -83,7 +84,7 @@ fn bytes_min(kind: Kind) -> u64 {
     }
 }
 
-/// `value`: of a bool, which the type says.
+/// Writes a field header. It needs `value` because a bool is encoded in the type.
 pub(crate) fn put_field(out: &mut Vec<u8>, last_id: i16, id: i16, value: &Value<'_>) {
     let code = if let Value::Bool(false) = value { 2 } else { value.kind().compact() };
     match id.checked_sub(last_id) {

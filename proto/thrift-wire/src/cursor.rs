@@ -2,12 +2,12 @@
 
 use crate::Error;
 
-/// Reads forward through bytes of which more may come.
+/// Reads from a buffer that may hold only part of a message.
 pub(crate) struct Cursor<'a> {
     bytes: &'a [u8],
     /// Bytes read so far.
     pub(crate) at: usize,
-    /// No message may reach further.
+    /// The maximum message size. Reading past it is `TooLarge` instead of `Incomplete`.
     max: usize,
 }
 
@@ -16,7 +16,8 @@ impl<'a> Cursor<'a> {
         Cursor { bytes, at, max }
     }
 
-    /// Whether so many more bytes are allowed. Lengths and counts are checked here before anything is made for them.
+    /// Checks that `bytes` more bytes fit in the message size limit. Lengths and counts must pass this before memory is
+    /// allocated.
     pub(crate) fn allow(&self, what: &'static str, bytes: u64) -> Result<(), Error> {
         let end = (self.at as u64).saturating_add(bytes);
         if end > self.max as u64 { Err(Error::TooLarge { what, bytes: end, max: self.max }) } else { Ok(()) }

@@ -1,11 +1,11 @@
-//! What a connection speaks, by its first bytes.
+//! Detects a connection's transport from its first bytes.
 
 use crate::{Error, NAME_BYTES_MAX};
 
-/// What is around the messages of a connection.
+/// The framing of a connection's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// Nothing: TBufferedTransport, or none.
+    /// No framing: TBufferedTransport, or a bare socket.
     Unframed,
     /// A length: TFramedTransport.
     Framed,
@@ -15,19 +15,19 @@ pub enum Transport {
     Http,
 }
 
-/// How a connection begins.
+/// The result of [`detect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// With a message in this transport.
+    /// A Thrift message in this transport.
     Thrift(Transport),
-    /// With a TLS handshake.
+    /// A TLS handshake.
     Tls,
 }
 
-/// Tells what a client speaks by its first bytes: at most 6.
+/// Detects a client's transport. At most 6 bytes are needed.
 ///
 /// # Errors
-/// `Incomplete` if they do not say yet; `Zlib`, `Unknown`.
+/// `Incomplete` if more bytes are needed. `Zlib` or `Unknown` if the transport is unsupported.
 pub fn detect(first: &[u8]) -> Result<Opening, Error> {
     let unknown = || Err(Error::Unknown(hex(first)));
     let transport = match first {
@@ -41,7 +41,7 @@ pub fn detect(first: &[u8]) -> Result<Opening, Error> {
             [] | [0x0f | 0x80 | 0x82 | b'[' | 0] => return Err(Error::Incomplete),
             [0x0f, 0xff, ..] => Transport::Header,
             [0x80, 0x01, ..] | [0x82, _, ..] | [b'[', b'1', ..] | [0, 0, ..] => Transport::Framed,
-            // The length is that of a name, and the name begins: the binary protocol as it was before its versions.
+            // A method name's length and first letter: the non-strict binary protocol, which has no version prefix.
             [letter, ..] if is_name(first, *letter) => Transport::Unframed,
             _ => return unknown(),
         },
@@ -55,7 +55,7 @@ fn is_name(first: &[u8], letter: u8) -> bool {
     (letter.is_ascii_alphabetic() || letter == b'_') && (1..=NAME_BYTES_MAX).contains(&length)
 }
 
-/// The first bytes, for people.
+/// Formats the first bytes for an error message.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,15 +1,15 @@
-//! Why bytes are no Thrift.
+//! Decoding errors.
 
-/// Why bytes are no Thrift message, or not yet a whole one.
+/// The input is not a valid Thrift message, or is incomplete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// All bytes so far are good, and more belong to them.
+    /// The input is valid so far, but more bytes are needed.
     #[error("the message is truncated")]
     Incomplete,
-    /// Bytes behind a struct that was to be all.
+    /// Unexpected bytes follow the struct.
     #[error("{0} bytes follow the struct")]
     Trailing(usize),
-    /// The first bytes are of nothing that is known here.
+    /// The first bytes match no supported transport or protocol.
     #[error(
         "data that begins with {0} is not Thrift: use the framed, unframed, THeader or HTTP transport with \
              binary, compact or JSON"
@@ -18,74 +18,75 @@ pub enum Error {
     /// TZlibTransport compresses a whole connection.
     #[error("TZlibTransport is not supported: use THeader with its zlib transform, or no compression")]
     Zlib,
-    /// It would be larger than its limit.
+    /// A size limit is exceeded.
     #[error("{what} of {bytes} bytes, at most {max}")]
     TooLarge {
-        /// What is too large.
+        /// The kind of item that is too large.
         what: &'static str,
-        /// How many bytes it has, as far as is known.
+        /// Its size, or a lower bound.
         bytes: u64,
         /// The limit.
         max: usize,
     },
-    /// Structs and containers within each other.
+    /// Structs and containers are nested too deeply.
     #[error("values are nested deeper than {0}")]
     TooDeep(usize),
-    /// Values of all kinds in a message.
+    /// The message has too many values.
     #[error("a message has more than {0} values")]
     TooManyValues(usize),
-    /// A length below zero, or none where there must be one.
+    /// A length is negative, or zero where that is invalid.
     #[error("{what} has the length {length}")]
     Length {
-        /// Whose length.
+        /// The kind of item that has the length.
         what: &'static str,
-        /// As written.
+        /// The invalid length.
         length: i64,
     },
     /// A version of a protocol that is not known.
     #[error("version {version} of the {protocol} protocol is unknown")]
     Version {
-        /// Whose version.
+        /// The protocol's name.
         protocol: &'static str,
-        /// As written.
+        /// The unknown version.
         version: u32,
     },
-    /// The compact protocol as fbthrift has changed it: other doubles, and floats where UUIDs are.
+    /// The fbthrift variant of the compact protocol. It encodes doubles differently, and uses the UUID type code for
+    /// floats.
     #[error("the compact protocol of fbthrift is not supported: use its binary protocol")]
     Fbthrift,
     /// Not a call, reply, exception or oneway.
     #[error("message type {0} is unknown: 1 is a call, 2 a reply, 3 an exception, 4 a oneway call")]
     MessageType(u8),
-    /// No type that a value can have.
+    /// An unknown type code.
     #[error("a value has the unknown type {0}")]
     ValueType(u8),
-    /// A number of variable length that does not end in time.
+    /// A varint is too long for its type.
     #[error("a varint is longer than its type allows")]
     Varint,
-    /// The method's name.
+    /// An invalid method name.
     #[error("a method's name must be UTF-8 text without quotes, backslashes and control characters")]
     Name,
-    /// Not the JSON that Thrift writes.
+    /// A malformed message in the JSON protocol.
     #[error("not a message in Thrift's JSON: {0}")]
     Json(&'static str),
-    /// A value that is not as Thrift's JSON has it.
+    /// A malformed value in the JSON protocol.
     #[error("not a value in Thrift's JSON: {0}")]
     JsonValue(String),
-    /// Something of the header before a message.
+    /// A malformed THeader frame.
     #[error("not a THeader frame: {0}")]
     Header(&'static str),
     /// A transform of THeader other than zlib.
     #[error("THeader transform {0} is not supported: use 1 (zlib)")]
     Transform(u64),
-    /// Something of the HTTP around a message.
+    /// A malformed or unsupported HTTP message.
     #[error("not Thrift over HTTP: {0}")]
     Http(String),
-    /// Without its IDL, only binary and compact can be told apart and written as each other.
+    /// Without the IDL, translation is possible only between the binary and compact protocols.
     #[error("{from} cannot be written as {to} without the IDL")]
     Untranslatable {
-        /// What it is in.
+        /// The source protocol.
         from: &'static str,
-        /// What was asked for.
+        /// The target protocol.
         to: &'static str,
     },
 }

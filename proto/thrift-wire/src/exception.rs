@@ -1,4 +1,4 @@
-//! TApplicationException: what goes wrong outside the IDL.
+//! TApplicationException, for errors that the IDL does not declare.
 
 use crate::value::Value;
 use crate::walk::{Encoding, Step, Walk};
@@ -8,40 +8,40 @@ use crate::{Error, Limits, Protocol, binary, compact};
 const MESSAGE_ID: i16 = 1;
 const KIND_ID: i16 = 2;
 
-/// Why a call has no answer: the types of a TApplicationException that Weft gives.
+/// The types of TApplicationException that Weft uses.
 ///
 /// Source: apache/thrift, lib/cpp/src/thrift/TApplicationException.h.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExceptionType {
     /// None of the others.
     Unknown = 0,
-    /// No such method, or nobody who has it.
+    /// The method is unknown, or no service has it.
     UnknownMethod = 1,
     /// A message that is not a call.
     InvalidMessageType = 2,
-    /// The answer is to another method.
+    /// The reply is for a different method.
     WrongMethodName = 3,
-    /// The answer is to another call.
+    /// The reply is for a different call.
     BadSequenceId = 4,
-    /// An answer without a result.
+    /// The reply has no result.
     MissingResult = 5,
-    /// Something failed within.
+    /// An internal error.
     InternalError = 6,
-    /// The bytes are not as the protocol wants them.
+    /// A protocol violation.
     ProtocolError = 7,
 }
 
-/// A TApplicationException, which every client knows without the IDL.
+/// A TApplicationException, which every client can decode without the IDL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exception {
     /// An [`ExceptionType`], or another number.
     pub kind: i32,
-    /// For people.
+    /// A human-readable description.
     pub message: String,
 }
 
 impl Exception {
-    /// Its struct as the body of a message in `protocol`.
+    /// Encodes the exception as a message body in `protocol`.
     pub fn write(&self, protocol: Protocol) -> Vec<u8> {
         let fields = [(MESSAGE_ID, Value::Bytes(self.message.as_bytes())), (KIND_ID, Value::I32(self.kind))];
         let Some(encoding) = protocol.encoding() else {
@@ -69,7 +69,7 @@ impl Exception {
     /// Reads the body of a message whose type is `Exception`.
     ///
     /// # Errors
-    /// Why it is none. One without its fields is: some servers send no type.
+    /// The body is malformed. Missing fields are accepted, because some servers omit the type.
     pub fn read(protocol: Protocol, body: &[u8]) -> Result<Exception, Error> {
         let mut exception = Exception { kind: ExceptionType::Unknown as i32, message: String::new() };
         let Some(encoding) = protocol.encoding() else {

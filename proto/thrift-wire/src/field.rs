@@ -1,4 +1,4 @@
-//! One field of a struct, found by the ids that lead to it.
+//! Extracts one field from an encoded struct.
 
 use std::borrow::Cow;
 
@@ -6,13 +6,14 @@ use crate::value::Value;
 use crate::walk::{Step, Walk};
 use crate::{Error, Limits, Protocol};
 
-/// The bytes of one field of the struct `body`, the same in binary and in compact: text and binary as they are, numbers as 8
-/// bytes, the highest first. `path`: the ids of the fields that lead to it, the outermost first.
+/// Returns the value of one field of the struct `body`, as bytes that are the same in the binary and compact protocols:
+/// strings verbatim, and numbers as 8 big-endian bytes. `path` holds the field IDs, outermost first.
 ///
-/// `None` if it is not there, is a struct or a container, or in JSON, which tells fields apart only with much work.
+/// Returns `None` if the field is missing or is a struct or container, and always for JSON, which would need a full
+/// parse.
 ///
 /// # Errors
-/// Why the struct cannot be read so far.
+/// The struct is malformed or truncated before the field.
 pub fn field<'a>(
     protocol: Protocol,
     body: &'a [u8],
@@ -23,7 +24,7 @@ pub fn field<'a>(
         return Ok(None);
     };
     let mut walk = Walk::new(encoding, 0, limits);
-    // Structs that are open beside the path.
+    // The number of open structs that are not on the path.
     let mut beside = 0;
     loop {
         match walk.next(body)? {

@@ -1,4 +1,4 @@
-//! What comes before the struct of a message.
+//! The message header, which precedes the argument or result struct.
 
 use bytes::Bytes;
 
@@ -7,15 +7,15 @@ use crate::detect::hex;
 use crate::walk::Encoding;
 use crate::{Error, Exception, json};
 
-/// The longest name of a method, with the service's before it in multiplexed calls.
+/// Maximum length of a method name, including the service prefix of a multiplexed call.
 pub const NAME_BYTES_MAX: usize = 4 << 10;
 
-/// How a message is written.
+/// A Thrift protocol: the encoding of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
     /// TBinaryProtocol.
     Binary,
-    /// TBinaryProtocol without a version in its heads, as it was once ("non-strict").
+    /// The non-strict TBinaryProtocol, whose message header has no version.
     OldBinary,
     /// TCompactProtocol.
     Compact,
@@ -24,7 +24,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Its name for people and in settings.
+    /// Returns the name used in settings and messages.
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Binary => "binary",
@@ -34,13 +34,13 @@ impl Protocol {
         }
     }
 
-    /// The protocol that `name` gives.
+    /// The inverse of [`Protocol::name`].
     pub fn of_name(name: &str) -> Option<Protocol> {
         let all = [Protocol::Binary, Protocol::OldBinary, Protocol::Compact, Protocol::Json];
         all.into_iter().find(|protocol| protocol.name() == name)
     }
 
-    /// How its values are written, if they can be read without the IDL.
+    /// Returns the value encoding, or `None` for JSON, which cannot be interpreted without the IDL.
     pub(crate) fn encoding(self) -> Option<Encoding> {
         match self {
             Protocol::Binary | Protocol::OldBinary => Some(Encoding::Binary),
@@ -50,48 +50,48 @@ impl Protocol {
     }
 }
 
-/// What a message is.
+/// The type of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageType {
-    /// A call that wants an answer.
+    /// A call that expects a reply.
     Call = 1,
-    /// The answer, also one with an exception of the IDL.
+    /// A reply, which may hold an exception that the IDL declares.
     Reply = 2,
-    /// A TApplicationException in place of an answer.
+    /// A TApplicationException instead of a reply.
     Exception = 3,
-    /// A call without an answer.
+    /// A call without a reply.
     Oneway = 4,
 }
 
 impl MessageType {
-    /// The type of this number.
+    /// Parses a message type code.
     ///
     /// # Errors
-    /// `MessageType`.
+    /// `MessageType` if the code is unknown.
     pub fn of(code: u8) -> Result<MessageType, Error> {
         let all = [MessageType::Call, MessageType::Reply, MessageType::Exception, MessageType::Oneway];
         all.into_iter().find(|kind| *kind as u8 == code).ok_or(Error::MessageType(code))
     }
 }
 
-/// What comes before the struct of a message.
+/// A message header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head<'a> {
-    /// How all of the message is written.
+pub struct Head/*=>MessageHeader*/<'a> {
+    /// The protocol of the whole message.
     pub protocol: Protocol,
-    /// What it is.
+    /// The message type.
     pub kind: MessageType,
     /// The method; in multiplexed calls "Service:method".
     pub name: &'a str,
-    /// By which some clients know their answers. Others always send 0.
+    /// The sequence ID. Some clients match replies by it, and others always send 0.
     pub seqid: i32,
 }
 
 impl<'a> Head<'a> {
-    /// Reads the head at the beginning of `bytes`, in whichever protocol it is, and where the struct begins.
+    /// Parses the header at the start of `bytes`, detecting its protocol. Also returns the offset of the struct.
     ///
     /// # Errors
-    /// `Incomplete`, or why it is none.
+    /// `Incomplete` if more bytes are needed. Any other error means that the header is malformed.
     pub fn read(bytes: &'a [u8]) -> Result<(Head<'a>, usize), Error> {
         match bytes {
             [] | [0x80 | 0] => Err(Error::Incomplete),
@@ -103,10 +103,10 @@ impl<'a> Head<'a> {
         }
     }
 
-    /// Takes a whole message apart: its head, and its struct as the protocol writes it.
+    /// Splits a complete message into its header and its encoded struct, which is not validated.
     ///
     /// # Errors
-    /// As of `read`. The struct is not looked into.
+    /// As for `read`.
     pub fn split(message: &'a Bytes) -> Result<(Head<'a>, Bytes), Error> {
         let (head, at) = Head::read(message)?;
         let end = match (head.protocol, message.last()) {
@@ -120,8 +120,8 @@ impl<'a> Head<'a> {
         Ok((head, message.slice(at..end)))
     }
 
-    /// `exception` as the answer to a call in the compact protocol of fbthrift, in which nothing else is written here.
-    /// `None` if `call` is no such call, or wants no answer.
+    /// Encodes `exception` as the reply to a call in fbthrift's compact protocol, which is otherwise unsupported.
+    /// Returns `None` if `call` is in another protocol or expects no reply.
     pub fn refuse_fbthrift(call: &[u8], exception: &Exception) -> Option<Vec<u8>> {
         let (version, head, _) = compact_of_any(call).ok().filter(|_| call.first() == Some(&0x82))?;
         if (version, head.kind) != (FBTHRIFT_VERSION, MessageType::Call) {
@@ -134,7 +134,7 @@ impl<'a> Head<'a> {
         Some(answer)
     }
 
-    /// The message with this head and the struct `body`, written in its protocol.
+    /// Encodes a message from this header and the encoded struct `body`.
     pub fn join(&self, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.name.len() + body.len() + 32);
         let length = (self.name.len() as u32).to_be_bytes();
@@ -172,7 +172,7 @@ impl<'a> Head<'a> {
 
 /// The version in the low five bits behind 0x82.
 const COMPACT_VERSION: u8 = 1;
-/// That of fbthrift. Heads, texts and integers are the same; doubles and types are not.
+/// The version that fbthrift uses. Headers, strings and integers are compatible, but doubles and type codes are not.
 const FBTHRIFT_VERSION: u8 = 2;
 
 fn binary(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
@@ -200,7 +200,7 @@ fn compact(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
     }
 }
 
-/// The version, too, which may be that of fbthrift.
+/// Parses a compact header of either Apache Thrift or fbthrift, and also returns its version.
 fn compact_of_any(bytes: &[u8]) -> Result<(u8, Head<'_>, usize), Error> {
     let mut cursor = Cursor::new(bytes, 1, usize::MAX);
     let byte = cursor.u8()?;
@@ -228,7 +228,7 @@ pub(crate) fn check_name_length(bytes: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checked so that every protocol can write it as it is.
+/// Validates a method name, so that every protocol can write it without escaping.
 pub(crate) fn name(bytes: &[u8]) -> Result<&str, Error> {
     let name = std::str::from_utf8(bytes).map_err(|_| Error::Name)?;
     if name.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\')) {

@@ -5,20 +5,20 @@ use httparse::{Header, Status};
 
 use crate::{Envelope, Error, Headers, Limits, http_headers};
 
-/// The largest head of a request or an answer.
+/// Maximum size of the headers of a request or response.
 pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 128;
 /// The longest line between chunks.
 const LINE_BYTES_MAX: usize = 1 << 10;
 
-/// What HTTP says beside a message.
+/// The HTTP metadata of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Http {
-    /// The target of a request: "/hello". Empty in answers.
+    /// The request target, such as "/hello". Empty in responses.
     pub path: String,
-    /// The status of an answer; 0 in requests.
+    /// The response status, or 0 in requests.
     pub status: u16,
-    /// The connection takes another call afterwards.
+    /// Whether the connection can be reused.
     pub keep_alive: bool,
     /// The end-to-end headers, with lowercase names.
     pub headers: Headers,
@@ -37,8 +37,8 @@ impl Http {
         encode(format!("POST {path} HTTP/1.1\r\nHost: {host}\r\nAccept: application/x-thrift\r\n"), headers, message)
     }
 
-    /// Takes the head of a message from the buffer, however large its body is, and returns that body's length beside it. `None`:
-    /// no head is there that gives one.
+    /// Consumes the HTTP headers, without a limit on the body size, and returns them with the body's length. Returns
+    /// `None` unless the buffer starts with complete headers that specify a length.
     pub fn begin(buffer: &mut BytesMut) -> Option<(Http, usize)> {
         match Coming::begin(buffer, Limits { message_bytes_max: usize::MAX, ..Limits::default() }) {
             Ok(Coming { http, body: Body::Length(length), .. }) => Some((http, length)),
@@ -47,7 +47,7 @@ impl Http {
     }
 
     /// Encodes a response. `message` is empty for a oneway call.
-    pub(crate) fn answer(&self, message: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn answer/*=>response*/(&self, message: Vec<u8>) -> Vec<u8> {
         let body = match &self.inner {
             Some(inner) if !message.is_empty() => inner.wrap(message),
             _ => message,
@@ -66,9 +66,9 @@ fn encode(first_lines: String, headers: &[(Bytes, Bytes)], body: &[u8]) -> Vec<u
     out
 }
 
-/// A request or an answer whose body is coming.
+/// An HTTP request or response whose headers are parsed and whose body is still arriving.
 #[derive(Debug)]
-pub(crate) struct Coming {
+pub(crate) struct Coming/*=>PartialHttpMessage*/ {
     http: Http,
     body: Body,
     /// The client waits for `100 Continue` before it sends the body.
@@ -81,19 +81,19 @@ enum Body {
     Chunks(BytesMut),
     /// Empty lines and trailers after the last chunk.
     End(BytesMut),
-    /// An answer whose body ends with its connection.
+    /// A response whose body ends when the connection closes.
     UntilClosed,
 }
 
 impl Coming {
-    /// Takes the head from the buffer.
+    /// Consumes the headers from the buffer.
     pub(crate) fn begin(buffer: &mut BytesMut, limits: Limits) -> Result<Coming, Error> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let is_answer = buffer.starts_with(b"HTTP/");
-        let (parsed, path, status, version) = if is_answer {
-            let mut answer = httparse::Response::new(&mut headers);
-            let parsed = answer.parse(buffer).map_err(bad)?;
-            (parsed, String::new(), answer.code.unwrap_or_default(), answer.version)
+        let is_response = buffer.starts_with(b"HTTP/");
+        let (parsed, path, status, version) = if is_response {
+            let mut response = httparse::Response::new(&mut headers);
+            let parsed = response.parse(buffer).map_err(bad)?;
+            (parsed, String::new(), response.code.unwrap_or_default(), response.version)
         } else {
             let mut request = httparse::Request::new(&mut headers);
             let parsed = request.parse(buffer).map_err(bad)?;
@@ -115,8 +115,8 @@ impl Coming {
             _ => version == Some(1),
         };
         let has_no_body = matches!(status, 100..=199 | 204 | 304);
-        let body = if has_no_body { Body::Length(0) } else { body(&headers, is_answer, limits)? };
-        let expect = value(&headers, "expect").filter(|_| !is_answer && version == Some(1));
+        let body = if has_no_body { Body::Length(0) } else { body(&headers, is_response, limits)? };
+        let expect = value(&headers, "expect").filter(|_| !is_response && version == Some(1));
         let expects_continue = expect.is_some_and(|value| value.eq_ignore_ascii_case("100-continue"));
         let headers = http_headers::read(&headers);
         buffer.advance(bytes);
@@ -124,7 +124,7 @@ impl Coming {
         Ok(Coming { http: Http { path, status, keep_alive, headers, inner: None }, body, expects_continue })
     }
 
-    /// Takes the body from the buffer, when it is whole.
+    /// Consumes the body from the buffer. Returns `Incomplete` until all of it has arrived.
     pub(crate) fn next(&mut self, buffer: &mut BytesMut, limits: Limits) -> Result<(Http, Bytes), Error> {
         loop {
             match &mut self.body {
@@ -150,7 +150,7 @@ impl Coming {
         }
     }
 
-    /// The connection has ended: what an answer without a length had.
+    /// Completes a response without a length when its connection closes.
     pub(crate) fn closed(self, buffer: &mut BytesMut) -> Result<(Http, Bytes), Error> {
         match self.body {
             Body::UntilClosed => Ok((self.http, buffer.split().freeze())),
@@ -159,10 +159,10 @@ impl Coming {
     }
 }
 
-fn body(headers: &[Header<'_>], is_answer: bool, limits: Limits) -> Result<Body, Error> {
+fn body(headers: &[Header<'_>], is_response: bool, limits: Limits) -> Result<Body, Error> {
     let length = value(headers, "content-length");
     match value(headers, "transfer-encoding") {
-        // Two lengths are how requests are smuggled past those who read the other one.
+        // Conflicting lengths enable request smuggling.
         Some(_) if length.is_some() => Err(Error::Http("a body cannot have both a length and chunked encoding".into())),
         Some(value) if value.eq_ignore_ascii_case("chunked") => Ok(Body::Chunks(BytesMut::new())),
         Some(other) => Err(Error::Http(format!("the transfer encoding {other:?} is not supported: use chunked"))),
@@ -173,13 +173,13 @@ fn body(headers: &[Header<'_>], is_answer: bool, limits: Limits) -> Result<Body,
                 check(length, limits)?;
                 Ok(Body::Length(length as usize))
             }
-            None if is_answer => Ok(Body::UntilClosed),
+            None if is_response => Ok(Body::UntilClosed),
             None => Err(Error::Http("the request has neither Content-Length nor chunked encoding".into())),
         },
     }
 }
 
-/// Takes a chunk, when it is whole; true: it was the last.
+/// Consumes one complete chunk. Returns `true` if it was the last.
 fn chunk(buffer: &mut BytesMut, body: &mut BytesMut, limits: Limits) -> Result<bool, Error> {
     let parsed = httparse::parse_chunk_size(buffer).map_err(|_| Error::Http("a chunk has no size".into()))?;
     let Status::Complete((at, size)) = parsed else { return Err(unfinished_line(buffer)) };
@@ -198,7 +198,7 @@ fn chunk(buffer: &mut BytesMut, body: &mut BytesMut, limits: Limits) -> Result<b
     Ok(false)
 }
 
-/// Takes a line, without its end.
+/// Consumes a line, and returns it without its CRLF.
 fn line(buffer: &mut BytesMut) -> Result<BytesMut, Error> {
     let end = buffer.windows(2).position(|two| two == b"\r\n").ok_or_else(|| unfinished_line(buffer))?;
     let line = buffer.split_to(end);
@@ -221,7 +221,7 @@ fn check(bytes: u64, limits: Limits) -> Result<(), Error> {
 
 fn value<'a>(headers: &[Header<'a>], name: &str) -> Option<&'a str> {
     let header = headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-    // What is not text is none of the values that are asked for.
+    // A value that is not UTF-8 must count as present, but match nothing.
     Some(std::str::from_utf8(header.value).unwrap_or("?").trim())
 }
 

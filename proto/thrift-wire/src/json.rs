@@ -1,9 +1,9 @@
-//! Thrift's JSON: `[1,"method",type,seqid,{...}]`. It is passed on as it is: what it holds cannot be told without the IDL
-//! (binary is base64 text).
+//! Framing of Thrift's JSON protocol: `[1,"method",type,seqid,{...}]`. The struct is forwarded unchanged, because
+//! binary fields (base64) cannot be distinguished from strings without the IDL.
 
 use crate::{Error, Head, Limits, MessageType, Protocol};
 
-/// The longest number in a head.
+/// Maximum length of a number in the message header.
 const NUMBER_BYTES_MAX: usize = 11;
 
 /// Reads `[1,"method",type,seqid,`.
@@ -64,25 +64,25 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Finds the end of an array: its brackets, outside of strings, are those that end what was begun.
+/// Finds the end of a JSON array or object incrementally, by matching the brackets outside of strings.
 #[derive(Debug)]
 pub(crate) struct Brackets {
     at: usize,
     limits: Limits,
-    /// The bracket that ends each that is open.
+    /// The expected closing brackets, innermost last.
     open: Vec<u8>,
     in_string: bool,
     escaped: bool,
 }
 
 impl Brackets {
-    /// Of the array that begins at 0.
+    /// Starts scanning at offset 0.
     pub(crate) fn new(limits: Limits) -> Self {
         Brackets { at: 0, limits, open: Vec::new(), in_string: false, escaped: false }
     }
 
     pub(crate) fn end(&mut self, bytes: &[u8]) -> Result<usize, Error> {
-        // A struct in a field is two objects; a list of them one more array; the message an array around all.
+        // Each Thrift level takes up to three JSON levels (two objects and an array), and the message adds one array.
         let depth_max = 3 * self.limits.depth_max + 1;
         while let Some(byte) = bytes.get(self.at) {
             self.at += 1;

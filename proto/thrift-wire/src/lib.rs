@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! detect(first bytes) -> Transport      framed, unframed, THeader, HTTP, or TLS around one of them
-//! Messages::next(buffer) -> Message     a complete message and its transport metadata
-//! Head::split(payload) -> Head, body    the method, and its argument or result struct
+//! MessageDecoder::next(buffer)          a complete message and its transport metadata
+//! MessageHeader::split(payload)         the method, and its argument or result struct
 //! field(body, ids) -> its bytes         one field of the struct
 //! translate(body)                       the same struct in another protocol
 //! Tree::read(body), write(protocol)     the fully decoded struct, for tools and callers that have the IDL
@@ -47,19 +47,20 @@ pub use translate::translate;
 pub use tree::Tree;
 pub use value::Kind;
 
-/// What a message may have at most.
+/// Limits on decoding a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of a message, with its frame or header.
+    /// Maximum size of a message, including its frame or header.
     pub message_bytes_max: usize,
-    /// Structs and containers within each other.
+    /// Maximum nesting of structs and containers.
     pub depth_max: usize,
-    /// Values of a [`Tree`]: each takes more room than it had on the wire.
+    /// Maximum number of values in a [`Tree`]. A decoded value takes more memory than its encoding.
     pub values_max: usize,
 }
 
 impl Default for Limits {
-    /// 16 MiB and some room for what goes around it, 64 deep, as Thrift's own libraries have it; no limit of values.
+    /// 16 MiB plus 64 KiB for framing, and a depth of 64 as in Thrift's own libraries. The number of values is
+    /// unlimited.
     fn default() -> Self {
         Limits { message_bytes_max: (16 << 20) + (64 << 10), depth_max: 64, values_max: usize::MAX }
     }

@@ -1,4 +1,4 @@
-//! Whole messages out of the bytes of a connection, and back.
+//! Splits a connection's bytes into messages, and frames messages for sending.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -7,31 +7,31 @@ use crate::json::Brackets;
 use crate::walk::Walk;
 use crate::{Error, Head, Header, Headers, Http, Limits, Opening, Transport, detect};
 
-/// A message as it came through its transport.
+/// A message with its transport metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Head and struct: [`Head::split`] takes them apart. Empty where HTTP answers a oneway call.
+    /// The header and the struct, which [`MessageHeader::split`] separates. Empty in the HTTP response to a oneway
+    /// call.
     pub payload: Bytes,
-    /// What was around it.
+    /// The framing in which it arrived.
     pub envelope: Envelope,
 }
 
-/// What a transport puts around a message.
+/// The framing that a transport adds to a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Envelope {
-    /// Nothing.
+    /// No framing.
     Unframed,
-    /// Its length.
+    /// A length prefix.
     Framed,
-    /// Its length, and headers.
+    /// A THeader frame.
     Header(Header),
-    /// A request or an answer.
+    /// An HTTP request or response.
     Http(Http),
 }
 
 impl Envelope {
-    /// The bytes of `payload` in this envelope, ready for a connection. For HTTP they are an answer: [`Http::request`] makes
-    /// a request.
+    /// Frames `payload` for sending. For HTTP this encodes a response; use [`Http::request`] for a request.
     pub fn wrap(&self, payload: Vec<u8>) -> Vec<u8> {
         match self {
             Envelope::Unframed => payload,
@@ -72,15 +72,15 @@ impl Envelope {
     }
 }
 
-/// Takes the messages of one connection, in one direction, out of its bytes.
+/// Decodes the messages of one direction of a connection.
 #[derive(Debug)]
-pub struct Messages {
+pub struct Messages/*=>MessageDecoder*/ {
     transport: Transport,
     limits: Limits,
     progress: Progress,
 }
 
-/// What is known of the next message.
+/// The parsing state of a partly received message.
 #[derive(Debug)]
 enum Progress {
     Nothing,
@@ -90,15 +90,16 @@ enum Progress {
 }
 
 impl Messages {
-    /// Of a connection whose first bytes were detected, or whose transport is configured.
+    /// Creates a decoder for a detected or configured transport.
     pub fn new(transport: Transport, limits: Limits) -> Self {
         Messages { transport, limits, progress: Progress::Nothing }
     }
 
-    /// Takes the next message out of `buffer`, when it is whole. Until then `buffer` is given again, with more at its end.
+    /// Consumes the next complete message from `buffer`.
     ///
     /// # Errors
-    /// `Incomplete`: more is needed. After any other nothing can be said of the bytes that follow.
+    /// After `Incomplete`, append more bytes to the same buffer and call again. After any other error, the rest of the
+    /// stream cannot be decoded.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Message, Error> {
         let message = match self.transport {
             Transport::Unframed => Message { payload: self.unframed(buffer)?, envelope: Envelope::Unframed },
@@ -111,8 +112,8 @@ impl Messages {
                 if let Progress::Nothing = self.progress {
                     self.progress = Progress::Http(Coming::begin(buffer, self.limits)?);
                 }
-                let Progress::Http(coming) = &mut self.progress else { unreachable!("HTTP has begun") };
-                let (http, payload) = coming.next(buffer, self.limits)?;
+                let Progress::Http(partial) = &mut self.progress else { unreachable!("HTTP has begun") };
+                let (http, payload) = partial.next(buffer, self.limits)?;
                 self.progress = Progress::Nothing;
                 let is_interim = (100..200).contains(&http.status);
                 if !is_interim {
@@ -127,7 +128,7 @@ impl Messages {
     /// Returns true once per HTTP request whose client is waiting for `100 Continue` before it sends the body.
     pub fn take_expects_continue(&mut self) -> bool {
         match &mut self.progress {
-            Progress::Http(coming) => std::mem::take(&mut coming.expects_continue),
+            Progress::Http(partial) => std::mem::take(&mut partial.expects_continue),
             _ => false,
         }
     }
@@ -150,21 +151,21 @@ impl Messages {
         Ok(Message { payload, envelope: Envelope::Http(http) })
     }
 
-    /// The connection has ended: an HTTP answer without a length is whole by that.
+    /// Handles the end of the connection, which completes an HTTP response that has no length.
     ///
     /// # Errors
-    /// `Incomplete`: it ended within a message, or before one.
+    /// `Incomplete` if no such response was in progress.
     pub fn closed(&mut self, buffer: &mut BytesMut) -> Result<Message, Error> {
         match std::mem::replace(&mut self.progress, Progress::Nothing) {
-            Progress::Http(coming) => {
-                let (http, payload) = coming.closed(buffer)?;
+            Progress::Http(partial) => {
+                let (http, payload) = partial.closed(buffer)?;
                 self.http_message(http, payload)
             }
             _ => Err(Error::Incomplete),
         }
     }
 
-    /// A frame without its length.
+    /// Consumes a frame, and returns it without its length prefix.
     fn frame(&self, buffer: &mut BytesMut) -> Result<Bytes, Error> {
         let Some(length) = buffer.first_chunk::<4>() else { return Err(Error::Incomplete) };
         let length = u32::from_be_bytes(*length) as usize;
@@ -182,7 +183,7 @@ impl Messages {
         Ok(buffer.split_to(length).freeze())
     }
 
-    /// The end of a message without a length is found by going through it.
+    /// Consumes an unframed message, whose end is found by walking its struct.
     fn unframed(&mut self, buffer: &mut BytesMut) -> Result<Bytes, Error> {
         if let Progress::Nothing = self.progress {
             let (head, at) = Head::read(buffer)?;

@@ -4,7 +4,8 @@ use crate::json::Brackets;
 use crate::walk::Walk;
 use crate::{Limits, Protocol};
 
-/// Returns whether `body`, from [`Head::split`](crate::Head::split), is one complete struct with nothing after it.
+/// Returns whether `body`, from [`MessageHeader::split`](crate::MessageHeader::split), is one complete struct with
+/// nothing after it.
 ///
 /// Many servers read the bytes that follow a call's arguments as another call, even inside a frame.
 pub fn is_single_struct(protocol: Protocol, body: &[u8], limits: Limits) -> bool {

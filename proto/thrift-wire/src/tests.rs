@@ -1,4 +1,4 @@
-//! Messages as real clients and servers have sent them, and hostile ones.
+//! Tests with messages captured from real clients and servers, and with hostile ones.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use super::*;
 
 const VECTORS: &str = include_str!("../vectors/messages.json");
 
-/// A message that was captured, and what it is.
+/// A captured message and its expected properties.
 struct Captured {
     protocol: String,
     transport: String,
@@ -40,7 +40,7 @@ fn captured() -> Vec<Captured> {
     all.collect()
 }
 
-/// The first message in `bytes` and what follows it.
+/// Returns the first message in `bytes`, and the remaining bytes.
 fn read(bytes: &[u8]) -> Result<(Message, BytesMut), Error> {
     let Opening::Thrift(transport) = detect(bytes)? else { return Err(Error::Unknown("TLS".into())) };
     let mut buffer = BytesMut::from(bytes);
@@ -52,12 +52,12 @@ fn read(bytes: &[u8]) -> Result<(Message, BytesMut), Error> {
 }
 
 #[test]
-fn every_captured_message_is_read_as_what_it_is() {
+fn decodes_every_captured_message() {
     let mut read_count = 0;
     for seen in captured() {
         let what = format!("{} {} {} {:?}", seen.protocol, seen.transport, seen.method, seen.kind);
         if seen.transport == "zlib" {
-            // All but the first of a connection go on in one compressed stream.
+            // A connection is one zlib stream, so only its first message has the zlib header.
             assert!(!seen.bytes.starts_with(&[0x78]) || detect(&seen.bytes) == Err(Error::Zlib), "{what}");
             continue;
         }
@@ -92,7 +92,7 @@ fn every_captured_message_is_read_as_what_it_is() {
 }
 
 #[test]
-fn every_beginning_of_a_message_needs_more() {
+fn every_prefix_of_a_message_is_incomplete() {
     for seen in captured().iter().filter(|seen| seen.transport != "zlib") {
         for end in 0..seen.bytes.len() {
             let read = read(&seen.bytes[..end]);
@@ -102,7 +102,7 @@ fn every_beginning_of_a_message_needs_more() {
 }
 
 #[test]
-fn a_message_may_come_byte_by_byte_and_others_behind_it() {
+fn decodes_consecutive_messages_byte_by_byte() {
     for seen in captured().iter().filter(|seen| seen.transport != "zlib" && seen.kind.is_some()) {
         let Ok(Opening::Thrift(transport)) = detect(&seen.bytes) else { panic!("{} is known", seen.transport) };
         let mut messages = Messages::new(transport, Limits::default());
@@ -123,7 +123,7 @@ fn a_message_may_come_byte_by_byte_and_others_behind_it() {
 }
 
 #[test]
-fn what_is_no_message_is_refused() {
+fn rejects_malformed_messages() {
     for row in vectors()["refused"].as_array().expect("a list") {
         let refused = read(&unhex(&row[1])).map(|_| ());
         assert!(!matches!(refused, Ok(()) | Err(Error::Incomplete)), "{}: {refused:?}", row[0]);
@@ -131,14 +131,14 @@ fn what_is_no_message_is_refused() {
 }
 
 #[test]
-fn a_call_in_the_compact_protocol_of_fbthrift_is_refused_in_it() {
+fn rejects_fbthrift_compact_calls_in_their_own_protocol() {
     let call = |version: u8| [&[0x82, 1 << 5 | version, 7, 4][..], b"echo", &[0]].concat();
     assert_eq!(Head::read(&call(2)), Err(Error::Fbthrift));
     assert_eq!(Head::read(&call(2)[..5]), Err(Error::Incomplete));
     let exception = Exception { kind: ExceptionType::ProtocolError as i32, message: "no".into() };
     let mut answer = Head::refuse_fbthrift(&call(2), &exception).expect("an answer");
     assert_eq!(answer[1], 3 << 5 | 2);
-    // But for the version it is one in the compact protocol.
+    // Apart from the version, the reply is in the standard compact protocol.
     answer[1] -= 1;
     let (head, at) = Head::read(&answer).expect("a head");
     assert_eq!((head.kind, head.name, head.seqid), (MessageType::Exception, "echo", 7));
@@ -160,8 +160,8 @@ fn bombs_are_refused_by_their_first_bytes() {
     let json = format!("[1,\"m\",1,0,{}", "{\"1\":".repeat(300));
     assert_eq!(read(json.as_bytes()).map(|_| ()), Err(Error::TooDeep(64)));
     let mut packer = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::best());
-    std::io::Write::write_all(&mut packer, &vec![0; 32 << 20]).expect("memory takes it");
-    let packed = packer.finish().expect("memory takes it");
+    std::io::Write::write_all(&mut packer, &vec![0; 32 << 20]).expect("writing to memory cannot fail");
+    let packed = packer.finish().expect("writing to memory cannot fail");
     let headers = [0x0f, 0xff, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, 1, 0];
     let frame = [&((headers.len() + packed.len()) as u32).to_be_bytes(), headers.as_slice(), &packed].concat();
     let refused = read(&frame).map(|_| ());
@@ -169,7 +169,7 @@ fn bombs_are_refused_by_their_first_bytes() {
 }
 
 #[test]
-fn http_that_lies_is_refused() {
+fn rejects_malformed_http() {
     let refused = |head: &str| match read(format!("{head}\r\n\r\n").as_bytes()) {
         Err(Error::Http(reason)) => reason,
         other => panic!("{head}: {other:?}"),
@@ -184,7 +184,7 @@ fn http_that_lies_is_refused() {
 }
 
 #[test]
-fn an_answer_without_a_length_ends_with_its_connection() {
+fn response_without_a_length_ends_with_its_connection() {
     let mut messages = Messages::new(Transport::Http, Limits::default());
     let mut buffer = BytesMut::new();
     buffer.extend_from_slice(b"HTTP/1.0 200 OK\r\nServer: x\r\n\r\nabc");
@@ -283,7 +283,7 @@ fn fuzz_thrift_messages() {
         let _ = Exception::read(head.protocol, &body);
         for to in [Protocol::Binary, Protocol::Compact] {
             let Ok(there) = translate(head.protocol, to, &body, Limits::default()) else { continue };
-            let back = translate(to, head.protocol, &there, Limits::default()).expect("what was written can be read");
+            let back = translate(to, head.protocol, &there, Limits::default()).expect("translated output is valid");
             assert_eq!(translate(head.protocol, to, &back, Limits::default()), Ok(there));
         }
         message.envelope.wrap(message.payload.to_vec());

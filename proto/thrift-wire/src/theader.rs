@@ -12,7 +12,7 @@ use crate::{Error, Limits};
 
 const MAGIC: u16 = 0x0fff;
 const ZLIB: u64 = 1;
-/// The kind of a block of texts that hold for its message.
+/// The info block type for key-value headers.
 const INFO: u64 = 1;
 /// Bytes of a frame before its headers: magic, flags, seqid, and how many words of headers follow.
 const FIXED_BYTES: usize = 10;
@@ -20,21 +20,21 @@ const FIXED_BYTES: usize = 10;
 /// Header names and values. THeader allows any bytes in both.
 pub type Headers = Vec<(Bytes, Bytes)>;
 
-/// What a THeader frame says beside its message.
+/// The header of a THeader frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// Of no meaning to Thrift.
+    /// Flags, which Thrift does not interpret.
     pub flags: u16,
-    /// An answer has that of its call.
+    /// The sequence ID. A response repeats that of its call.
     pub seqid: u32,
-    /// 0: binary, 2: compact. An answer has that of its call, if it is in the same protocol.
+    /// The protocol ID: 0 for binary, 2 for compact. A response in the call's protocol repeats the call's value.
     pub protocol: u32,
     /// Names and values.
     pub info: Headers,
 }
 
 impl Header {
-    /// Reads a whole frame, without its length: the header and the message, which is unpacked if it was compressed.
+    /// Parses a complete frame without its length prefix. Returns the header and the decompressed message.
     pub(crate) fn read(frame: &Bytes, limits: Limits) -> Result<(Header, Bytes), Error> {
         let read = read(frame).map_err(|error| match error {
             Error::Incomplete | Error::TooLarge { .. } => Error::Header("it ends within its headers"),
@@ -42,7 +42,7 @@ impl Header {
         })?;
         let (header, transforms, at) = read;
         let mut message = frame.slice(at..);
-        // The last that was applied is the first to be undone.
+        // Transforms are undone in reverse order.
         for transform in transforms.iter().rev() {
             message = match *transform {
                 ZLIB => inflate(&message, limits.message_bytes_max)?,
@@ -52,16 +52,17 @@ impl Header {
         Ok((header, message))
     }
 
-    /// Reads the header of a frame, without its length, that may not be whole, and where its message begins.
+    /// Parses the header of a possibly partial frame without its length prefix. Also returns the offset of the message.
     ///
     /// # Errors
-    /// `Incomplete`: more of the frame is needed. `Transform` if the message is compressed; else why it is no header.
+    /// `Incomplete` if the key-value headers are truncated, and `TooLarge` if the first 10 bytes are. `Transform` if
+    /// the message is compressed. Other errors mean that the header is malformed.
     pub fn begin(frame: &[u8]) -> Result<(Header, usize), Error> {
         let (header, transforms, at) = read(frame)?;
         transforms.first().map_or(Ok((header, at)), |transform| Err(Error::Transform(*transform)))
     }
 
-    /// A frame with `message`, uncompressed, and with its length.
+    /// Encodes an uncompressed frame around `message`, including the length prefix.
     pub(crate) fn write(&self, message: &[u8]) -> Vec<u8> {
         let mut headers = Vec::new();
         put_varint(&mut headers, self.protocol.into());
@@ -88,7 +89,7 @@ impl Header {
     }
 }
 
-/// The header, the transforms of the message, and where that begins.
+/// Returns the header, the message's transforms and the message's offset.
 fn read(frame: &[u8]) -> Result<(Header, Vec<u64>, usize), Error> {
     let mut cursor = Cursor::new(frame, 0, frame.len());
     if u16::from_be_bytes(cursor.array()?) != MAGIC {
@@ -104,7 +105,7 @@ fn read(frame: &[u8]) -> Result<(Header, Vec<u64>, usize), Error> {
     cursor.allow("transforms", count)?;
     let transforms = (0..count).map(|_| cursor.varint(32)).collect::<Result<_, _>>()?;
     let mut header = Header { flags, seqid, protocol, info: Vec::new() };
-    // Blocks of another kind end what can be read, as the format says. Padding is 0.
+    // The specification requires parsing to stop at an unknown block type. Padding has the type 0.
     while cursor.at < end && cursor.varint(32)? == INFO {
         let count = cursor.varint(32)?;
         cursor.allow("headers", 2 * count)?;
@@ -123,7 +124,7 @@ fn string(cursor: &mut Cursor<'_>) -> Result<Bytes, Error> {
 
 fn inflate(packed: &[u8], max: usize) -> Result<Bytes, Error> {
     let mut message = Vec::new();
-    // One byte more than is allowed says that there are more.
+    // Reading one byte past the limit detects an oversized message.
     let read = ZlibDecoder::new(packed).take(max as u64 + 1).read_to_end(&mut message);
     read.map_err(|_| Error::Header("its message is not compressed as declared"))?;
     if message.len() > max {

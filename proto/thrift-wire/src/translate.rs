@@ -1,4 +1,4 @@
-//! The same struct in another protocol.
+//! Translates structs between the binary and compact protocols.
 
 use bytes::Bytes;
 
@@ -6,10 +6,11 @@ use crate::value::Value;
 use crate::walk::{Encoding, Step, Walk};
 use crate::{Error, Limits, Protocol, binary, compact};
 
-/// The struct `body` of a message in `from`, written in `to`.
+/// Re-encodes the struct `body` from one protocol to another.
 ///
 /// # Errors
-/// `Untranslatable` between JSON and the others; else why `body` is no whole struct, or that it gets too large.
+/// `Untranslatable` between JSON and any other protocol. It also fails if `body` is malformed or the result is too
+/// large.
 pub fn translate(from: Protocol, to: Protocol, body: &Bytes, limits: Limits) -> Result<Bytes, Error> {
     let (Some(read), Some(write)) = (from.encoding(), to.encoding()) else {
         return if from == to {
@@ -62,7 +63,7 @@ impl Writer {
                     let last_id = self.last_ids.last_mut().expect("a field is in a struct");
                     compact::put_field(&mut self.out, std::mem::replace(last_id, id), id, value);
                 }
-                // A field's type says its bool.
+                // A bool field's value is encoded in its header.
                 if field.is_none() || !matches!(value, Value::Bool(_)) {
                     compact::put_value(&mut self.out, value);
                 }

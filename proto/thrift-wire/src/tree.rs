@@ -1,4 +1,4 @@
-//! A struct as a whole: all that is in it, and back.
+//! Fully decoded Thrift values.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use crate::value::{Kind, Value};
 use crate::walk::{Encoding, Step, Walk};
 use crate::{Error, Limits, Protocol, binary, compact, typed_json};
 
-/// A value with all that is in it.
+/// A decoded value, including all nested values.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Tree {
     /// A bool.
@@ -21,17 +21,17 @@ pub enum Tree {
     I64(i64),
     /// A double.
     Double(f64),
-    /// A string or binary: the protocols do not tell them apart.
+    /// A string or binary. The wire format does not distinguish them.
     Bytes(Bytes),
     /// A UUID.
     Uuid([u8; 16]),
     /// Fields by their ids, in the order in which they are written.
     Struct(Vec<(i16, Tree)>),
-    /// The type of the elements, and them.
+    /// A list's element type and elements.
     List(Kind, Vec<Tree>),
-    /// The same of a set.
+    /// A set's element type and elements.
     Set(Kind, Vec<Tree>),
-    /// The types of the keys and of the values, and them.
+    /// A map's key type, value type and entries.
     Map(Kind, Kind, Vec<(Tree, Tree)>),
 }
 
@@ -39,12 +39,12 @@ impl Tree {
     /// Reads the struct `body` of a message.
     ///
     /// # Errors
-    /// Why it is none; `Untranslatable` in JSON: see `of_json`.
+    /// The struct is malformed or exceeds `limits`. JSON gives `Untranslatable`: use `of_json`.
     pub fn read(protocol: Protocol, body: &[u8], limits: Limits) -> Result<Tree, Error> {
         Tree::first(protocol, body, limits).map(|(tree, _)| tree)
     }
 
-    /// Reads a struct that is all of `data`.
+    /// Reads a struct that must fill `data` exactly.
     ///
     /// # Errors
     /// Those of `read`, and `Trailing` if something follows it.
@@ -55,7 +55,7 @@ impl Tree {
         }
     }
 
-    /// The struct that `body` begins with, and where it ends.
+    /// Returns the struct at the start of `body`, and its end offset.
     fn first(protocol: Protocol, body: &[u8], limits: Limits) -> Result<(Tree, usize), Error> {
         let Some(encoding) = protocol.encoding() else {
             return Err(Error::Untranslatable { from: protocol.name(), to: "values" });
@@ -64,16 +64,16 @@ impl Tree {
         Ok((reader.fields()?, reader.walk.at()))
     }
 
-    /// Reads the struct `body` of a message in JSON. What the IDL calls binary is base64 there: only it can tell that from other
-    /// text.
+    /// Reads the struct `body` of a message in JSON. Binary fields stay base64, because only the IDL distinguishes them
+    /// from strings.
     ///
     /// # Errors
-    /// Why it is none.
+    /// The struct is malformed or exceeds `limits`.
     pub fn of_json(body: &[u8], limits: Limits) -> Result<Tree, Error> {
         typed_json::read(body, limits)
     }
 
-    /// The value as `protocol` has it: of a struct, the body of a message. For JSON, binary is base64 already.
+    /// Encodes the value. For a struct, the result is a message body. For JSON, binary values must already be base64.
     pub fn write(&self, protocol: Protocol) -> Vec<u8> {
         let mut out = Vec::new();
         match protocol.encoding() {
@@ -87,7 +87,7 @@ impl Tree {
         out
     }
 
-    /// Values in it, at any depth, and itself.
+    /// Counts this value and all nested values.
     pub fn values(&self) -> usize {
         let all = |elements: &[Tree]| elements.iter().map(Tree::values).sum::<usize>();
         1 + match self {
@@ -98,12 +98,12 @@ impl Tree {
         }
     }
 
-    /// Its type.
+    /// Returns the wire type.
     pub fn kind(&self) -> Kind {
         self.value().kind()
     }
 
-    /// Itself, or how it begins.
+    /// Returns the scalar value, or the header of a struct or container.
     fn value(&self) -> Value<'_> {
         let count = |elements: usize| u32::try_from(elements).unwrap_or(u32::MAX);
         match self {
@@ -135,7 +135,7 @@ impl Tree {
                         Encoding::Binary => binary::put_field(out, *id, value.kind()),
                         Encoding::Compact => compact::put_field(out, last_id, *id, &value.value()),
                     }
-                    // The type of a bool says it in compact.
+                    // In the compact protocol, a bool field's value is encoded in its header.
                     if encoding == Encoding::Binary || value.kind() != Kind::Bool {
                         value.put(encoding, out);
                     }
@@ -158,7 +158,7 @@ impl Tree {
 struct Reader<'a> {
     walk: Walk,
     body: &'a [u8],
-    /// Values that may still come.
+    /// The number of values that `Limits::values_max` still allows.
     left: usize,
     limits: Limits,
 }
@@ -243,7 +243,7 @@ mod tests {
         let seeds = [Tree::Struct(vec![(1, Tree::List(Kind::I8, vec![Tree::I8(1)]))]).write(Protocol::Binary)];
         weft_fuzz::run(&seeds, |input| {
             let Ok(tree) = Tree::read(Protocol::Binary, input, Limits::default()) else { return };
-            // Bytes, not trees: a double may be no number.
+            // Compare bytes instead of trees, because NaN is not equal to itself.
             let written = tree.write(Protocol::Binary);
             let again = Tree::read(Protocol::Binary, &written, Limits::default()).expect("it was written here");
             assert_eq!(again.write(Protocol::Binary), written);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_what_thrifts_libraries_write() {
+    fn json_matches_the_thrift_libraries() {
         let json = r#"{"1":{"str":"\u00e4\n"},"2":{"tf":1},"3":{"lst":["rec",1,{"1":{"i64":-7}}]},"4":{"map":["i32","str",1,{"9":"x"}]}}"#;
         let tree = Tree::Struct(vec![
             (1, Tree::Bytes("ä\n".into())),

@@ -47,11 +47,11 @@ pub(crate) fn read(body: &[u8], limits: Limits) -> Result<Tree, Error> {
     })
 }
 
-/// A value of this kind.
+/// Deserializes a value of a known type.
 #[derive(Clone, Copy)]
 struct Seed<'a> {
     kind: Kind,
-    /// Values that may still come; `None`: there were more.
+    /// The number of values still allowed, or `None` once the limit is exceeded.
     left: &'a Cell<Option<usize>>,
 }
 
@@ -227,8 +227,8 @@ pub(crate) fn write(out: &mut String, tree: &Tree) {
         }
         Tree::Struct(fields) => {
             out.push('{');
-            for (place, (id, value)) in fields.iter().enumerate() {
-                let comma = if place > 0 { "," } else { "" };
+            for (index, (id, value)) in fields.iter().enumerate() {
+                let comma = if index > 0 { "," } else { "" };
                 put(out, format_args!("{comma}\"{id}\":{{\"{}\":", name(value.kind())));
                 write(out, value);
                 out.push('}');
@@ -245,11 +245,11 @@ pub(crate) fn write(out: &mut String, tree: &Tree) {
         }
         Tree::Map(key, value, entries) => {
             put(out, format_args!("[\"{}\",\"{}\",{},{{", name(*key), name(*value), entries.len()));
-            for (place, (key, value)) in entries.iter().enumerate() {
-                out.push_str(if place > 0 { "," } else { "" });
+            for (index, (key, value)) in entries.iter().enumerate() {
+                out.push_str(if index > 0 { "," } else { "" });
                 let mut text = String::new();
                 write(&mut text, key);
-                // Text has its quotes; numbers get some.
+                // JSON keys must be strings, so other keys are quoted.
                 if text.starts_with('"') {
                     out.push_str(&text)
                 } else {
@@ -264,5 +264,5 @@ pub(crate) fn write(out: &mut String, tree: &Tree) {
 }
 
 fn put(out: &mut String, value: impl fmt::Display) {
-    write!(out, "{value}").expect("a string takes all");
+    write!(out, "{value}").expect("writing to a String cannot fail");
 }

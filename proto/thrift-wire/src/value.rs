@@ -1,4 +1,4 @@
-//! Values as both binary protocols have them.
+//! The value model shared by the binary and compact protocols.
 
 use crate::Error;
 
@@ -44,7 +44,7 @@ impl Kind {
         found.map(|(kind, ..)| *kind).ok_or(Error::ValueType(code))
     }
 
-    /// `code`: where it is a bool, 2 is one as well.
+    /// Parses a compact type code. Both 1 and 2 mean bool.
     pub(crate) fn of_compact(code: u8) -> Result<Kind, Error> {
         let code = if code == 2 { 1 } else { code };
         let found = CODES.iter().find(|(.., compact)| *compact == code);
@@ -64,7 +64,7 @@ impl Kind {
     }
 }
 
-/// A value, or how a struct or a container begins.
+/// A scalar value, or the header of a struct or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value<'a> {
     Bool(bool),
@@ -72,9 +72,9 @@ pub(crate) enum Value<'a> {
     I16(i16),
     I32(i32),
     I64(i64),
-    /// Its bits.
+    /// The IEEE 754 bits.
     Double(u64),
-    /// A string or binary: the protocols do not tell them apart.
+    /// A string or binary. The wire format does not distinguish them.
     Bytes(&'a [u8]),
     Uuid([u8; 16]),
     Struct,

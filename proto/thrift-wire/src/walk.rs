@@ -1,29 +1,29 @@
-//! Through a struct, value by value, as its bytes come.
+//! An incremental parser that yields a struct's values one at a time.
 
 use crate::cursor::Cursor;
 use crate::value::{Kind, Value};
 use crate::{Error, Limits, binary, compact};
 
-/// The two protocols whose values can be told apart without the IDL.
+/// The two encodings that can be fully interpreted without the IDL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Binary,
     Compact,
 }
 
-/// Where a walk is. When bytes run out it stays before the value that is not whole, so that no byte is looked at
-/// again and again while a message comes in small pieces.
+/// The parser's state. When input runs out, it stops before the incomplete value and resumes there, so a message that
+/// arrives in small pieces is not rescanned from the start.
 #[derive(Debug)]
 pub(crate) struct Walk {
     encoding: Encoding,
     limits: Limits,
     at: usize,
     top: Open,
-    /// What `top` is in, the outermost first.
+    /// The structs and containers that enclose `top`, outermost first.
     below: Vec<Open>,
 }
 
-/// A struct or container whose end has not come.
+/// A struct or container that is being parsed.
 #[derive(Clone, Copy, Debug)]
 enum Open {
     Struct { last_id: i16 },
@@ -31,26 +31,26 @@ enum Open {
     Entries { key: Kind, value: Kind, left: u32, at_value: bool },
 }
 
-/// What comes next in a struct.
+/// The next item in a struct.
 pub(crate) enum Step<'a> {
     /// A value, with its id if it is a field.
     Value(Option<i16>, Value<'a>),
-    /// The end of a struct; true: of the outermost.
+    /// The end of a struct. The flag is `true` for the outermost one.
     End(bool),
 }
 
 impl Walk {
-    /// Through the struct that begins at `at`.
+    /// Starts at the struct at offset `at`.
     pub(crate) fn new(encoding: Encoding, at: usize, limits: Limits) -> Self {
         Walk { encoding, limits, at, top: Open::Struct { last_id: 0 }, below: Vec::new() }
     }
 
-    /// Where it is: behind the last step.
+    /// Returns the offset after the last step.
     pub(crate) fn at(&self) -> usize {
         self.at
     }
 
-    /// Where the struct ends.
+    /// Skips to the end of the struct, and returns its end offset.
     pub(crate) fn end(&mut self, bytes: &[u8]) -> Result<usize, Error> {
         while !matches!(self.next(bytes)?, Step::End(true)) {
             self.skip_fixed(bytes);
@@ -58,7 +58,7 @@ impl Walk {
         Ok(self.at)
     }
 
-    /// Over elements that all have as many bytes.
+    /// Skips the available fixed-width elements of a list or set without parsing them.
     fn skip_fixed(&mut self, bytes: &[u8]) {
         if let Open::Elements { kind, left } = &mut self.top
             && self.encoding == Encoding::Binary
@@ -70,7 +70,7 @@ impl Walk {
         }
     }
 
-    /// One step on. `bytes`: from the beginning, as many as there are.
+    /// Parses the next item. `bytes` must hold everything received so far, from the start of the message.
     pub(crate) fn next<'a>(&mut self, bytes: &'a [u8]) -> Result<Step<'a>, Error> {
         while let Open::Elements { left: 0, .. } | Open::Entries { left: 0, .. } = self.top {
             self.top = self.below.pop().expect("a container is in a struct");
@@ -135,7 +135,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Ends a struct; true: the outermost.
+    /// Ends the current struct. Returns `true` if it was the outermost.
     fn close(&mut self) -> bool {
         match self.below.pop() {
             Some(outer) => {

@@ -1,4 +1,4 @@
-//! Calls of `EventHandler`, which users' services serve.
+//! Encodes calls to a user's `EventHandler` service, and decodes the responses.
 
 use weft_proto::v1::{Event, HandleResponse, Verdict};
 use weft_thrift_wire::{Limits, Protocol, Tree};
@@ -17,12 +17,12 @@ pub fn handle_arguments(event: Event, context: EventContext) -> Vec<u8> {
     Tree::Struct(arguments.collect()).write(Protocol::Binary)
 }
 
-/// What `handle` has answered, from the body of a message in the binary protocol.
+/// Decodes the result of `handle` from a message body in the binary protocol.
 ///
 /// # Errors
-/// What is wrong with it, for a sentence that begins with whose answer it is.
+/// A phrase that describes the invalid response, for use in the caller's error message.
 pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, String> {
-    let tree = Tree::read(Protocol::Binary, body, limits).map_err(|wrong| wrong.to_string())?;
+    let tree = Tree::read(Protocol::Binary, body, limits).map_err(|error| error.to_string())?;
     let read = || {
         let mut fields = Fields::of(tree, Form::Plain)?;
         if let Some(TryAgain { reason, delay_ms }) = fields.take(THROWN, "again")? {
@@ -31,6 +31,6 @@ pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, Stri
         }
         fields.take::<Option<HandleResponse>>(RETURNED, "the result")
     };
-    let result = read().map_err(|misfit: Misfit| misfit.to_string())?;
+    let result = read().map_err(|mismatch: Misfit| mismatch.to_string())?;
     result.ok_or_else(|| "neither a result nor an exception of weft.thrift".to_owned())
 }

@@ -1,4 +1,4 @@
-//! The structs of the IDL. Where a message of `weft.v1` has the same fields, it is that.
+//! The structs of the IDL. A `weft.v1` message is reused if it has the same fields.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use weft_thrift_wire::{Kind, Tree};
 
 use crate::value::{Fields, Form, Misfit, Value};
 
-/// Writes down, once, which field of a Rust type is which of a struct: `ID FIELD`, or `ID FIELD as "NAME"` where the IDL calls it
-/// otherwise.
+/// Implements `Value` from a mapping of Thrift fields to Rust fields: `ID FIELD`, or `ID FIELD as "NAME"` if the IDL's
+/// name differs.
 macro_rules! records {
     (@name $field:ident) => { stringify!($field) };
     (@name $field:ident $name:literal) => { $name };
@@ -37,7 +37,7 @@ macro_rules! records {
             }
         })*
 
-        /// All of them, with the id, the name and the type of each field.
+        /// Returns every struct with the ID, name and type of each field.
         #[cfg(test)]
         pub(crate) fn all() -> Vec<(&'static str, Vec<(i16, &'static str, String)>)> {
             fn idl<T, V: Value>(_: impl Fn(&T) -> &V) -> String {
@@ -50,9 +50,9 @@ macro_rules! records {
     };
 }
 
-/// One of the two.
+/// The result of publishing one event. Exactly one field is set.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct PublishResult {
     pub receipt: Option<v1::Receipt>,
     pub failure: Option<v1::Error>,
@@ -60,7 +60,7 @@ pub struct PublishResult {
 
 /// An event that was delivered.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct Delivery {
     pub event: Option<v1::Event>,
     pub partition: u32,
@@ -69,9 +69,9 @@ pub struct Delivery {
     pub token: String,
 }
 
-/// What a consumer of a group asks for.
+/// A group consumer's request for events.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct PollRequest {
     pub topic: String,
     pub group: String,
@@ -81,9 +81,9 @@ pub struct PollRequest {
     pub filter: String,
 }
 
-/// What an observer asks for.
+/// An observer's request for events.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct ObserveRequest {
     pub topic: String,
     pub offsets: BTreeMap<u32, u64>,
@@ -95,26 +95,26 @@ pub struct ObserveRequest {
     pub filter: String,
 }
 
-/// What an observer gets.
+/// The response to an `ObserveRequest`.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct Observed {
     pub events: Vec<Delivery>,
     pub offsets: BTreeMap<u32, u64>,
 }
 
-/// A topic, where its partitions are, and its groups.
+/// A topic with its partitions and groups.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct TopicDescription {
     pub topic: Option<v1::Topic>,
     pub partitions: Vec<v1::PartitionDescription>,
     pub groups: Vec<String>,
 }
 
-/// What a group's events are pushed to.
+/// The handler that a group's events are pushed to.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct Handler {
     pub topic: String,
     pub group: String,
@@ -124,9 +124,9 @@ pub struct Handler {
     pub since_ms: i64,
 }
 
-/// Where a pushed event is from.
+/// The origin of a pushed event.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct EventContext {
     pub topic: String,
     pub group: String,
@@ -136,17 +136,17 @@ pub struct EventContext {
     pub token: String,
 }
 
-/// What a handler throws to get an event again.
+/// The exception that a handler throws to have an event redelivered.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct TryAgain {
     pub reason: String,
     pub delay_ms: u32,
 }
 
-/// An instance that is to be registered.
+/// A service instance to register.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct Instance {
     pub service_name: String,
     pub address: String,
@@ -161,9 +161,9 @@ pub struct Instance {
     pub tls_ca_pem: String,
 }
 
-/// What a gRPC service has answered.
+/// The response of a gRPC method.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct CallResult {
     pub json: String,
     pub status: String,
@@ -172,7 +172,7 @@ pub struct CallResult {
 
 /// An event that is published at certain times.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct Schedule {
     pub name: String,
     pub topic: String,
@@ -187,9 +187,9 @@ pub struct Schedule {
     pub created_ms: i64,
 }
 
-/// A schedule and how far it is.
+/// A schedule and its progress.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(missing_docs, reason = "weft.thrift says it")]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
 pub struct ScheduleDescription {
     pub schedule: Option<Schedule>,
     pub partition: u32,

@@ -1,4 +1,4 @@
-//! The service of the IDL as a trait, and how its calls are read.
+//! The IDL's service as a trait, and the dispatch of calls to it.
 
 use bytes::Bytes;
 use weft_proto::v1;
@@ -10,29 +10,29 @@ use crate::records::{
 };
 use crate::value::{Fields, Form, Misfit, Value};
 
-/// The field of a result that holds what a method returns; that of its exception.
+/// The field IDs of the return value and of the exception in a result struct.
 pub(crate) const RETURNED: i16 = 0;
 pub(crate) const THROWN: i16 = 1;
 
 /// Why a call has no result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Failure {
-    /// Its arguments are not those of the IDL.
+    /// The arguments do not match the IDL.
     Arguments(Misfit),
-    /// What the service threw.
+    /// The service returned an error.
     Thrown(v1::Error),
 }
 
-/// A failure as the result of a call: the exception that every method declares.
+/// Builds the result struct of a failed call, which holds the `WeftError` exception.
 pub fn thrown(error: v1::Error, form: Form) -> Tree {
     Tree::Struct(error.write(form).map(|error| (THROWN, error)).into_iter().collect())
 }
 
-/// Each method with its name in the IDL, its arguments with their ids, and what it returns.
+/// Generates the `Weft` trait and `serve` from each method's IDL name, numbered arguments and return type.
 macro_rules! service {
     ($($name:literal $method:ident($($id:literal $argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        /// The service `Weft`; `weft.thrift` says what each method does.
-        #[expect(missing_docs, reason = "weft.thrift says it")]
+        /// The `Weft` service. Its methods are documented in `weft.thrift`.
+        #[expect(missing_docs, reason = "documented in weft.thrift")]
         pub trait Weft: Send {
             $(fn $method(
                 &mut self,
@@ -40,10 +40,10 @@ macro_rules! service {
             ) -> impl Future<Output = Result<$result, v1::Error>> + Send;)*
         }
 
-        /// Makes a call, and returns the struct of its result. `None`: there is no such method.
+        /// Dispatches a call and returns its result struct, or `None` if the method is unknown.
         ///
         /// # Errors
-        /// Why there is no result.
+        /// The arguments are invalid, or the method failed.
         pub async fn serve(
             server: &mut impl Weft,
             method: &str,
@@ -65,7 +65,7 @@ macro_rules! service {
                             }
                             Err(error) => Err(Failure::Thrown(error)),
                         },
-                        Err(misfit) => Err(Failure::Arguments(misfit)),
+                        Err(mismatch) => Err(Failure::Arguments(mismatch)),
                     }
                 })*
                 _ => return None,

@@ -1,4 +1,4 @@
-//! The structs and the service in Rust against those of `weft.thrift`.
+//! Checks the Rust structs and service against `weft.thrift`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ fn idl() -> Document {
     weft_thrift_idl::parse(crate::IDL).expect("an IDL")
 }
 
-/// A type as `Value::idl` has it.
-fn shown(file: &Document, ty: &Type) -> String {
+/// Formats a type as `Value::idl` does.
+fn shown/*=>type_name*/(file: &Document, ty: &Type) -> String {
     let text = match ty {
         Type::Void => "void",
         Type::Bool => "bool",
@@ -52,7 +52,7 @@ fn structs_have_the_fields_of_the_file() {
         assert_eq!(found.map(|(_, fields)| fields), Some(&of_file), "{name}");
         known.insert(name);
     }
-    assert_eq!(known.len(), ours.len(), "nothing is left in Rust alone");
+    assert_eq!(known.len(), ours.len(), "every Rust struct is in the IDL");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn event() -> v1::Event {
 }
 
 #[test]
-fn values_come_back_in_every_protocol() {
+fn values_round_trip_in_every_protocol() {
     let request = v1::PublishRequest { topic: "orders".into(), ack: 2, events: vec![event(); 2], ..Default::default() };
     for protocol in [Protocol::Binary, Protocol::Compact, Protocol::Json] {
         let form = Form::of(protocol);
@@ -129,9 +129,9 @@ fn values_come_back_in_every_protocol() {
 }
 
 #[test]
-fn what_is_wrong_has_its_place() {
+fn errors_name_the_invalid_field() {
     let read = |fields| v1::PublishRequest::read(Tree::Struct(fields), Form::Plain).map_err(|it| it.to_string());
-    assert_eq!(read(vec![(99, Tree::Bool(true))]), Ok(v1::PublishRequest::default()), "of a newer file");
+    assert_eq!(read(vec![(99, Tree::Bool(true))]), Ok(v1::PublishRequest::default()), "unknown fields are ignored");
     let event = |id, value| (2, Tree::List(Kind::Struct, vec![Tree::Struct(vec![(id, value)])]));
     for (wrong, message) in [
         ((1, Tree::I32(5)), "topic is a value of the type I32; weft.thrift has a string"),
@@ -141,13 +141,13 @@ fn what_is_wrong_has_its_place() {
     ] {
         assert_eq!(read(vec![wrong]), Err(message.to_owned()));
     }
-    let misfit =
+    let mismatch =
         v1::Event::read(Tree::Struct(vec![(1, Tree::Bytes("?".into()))]), Form::Base64).expect_err("no base64");
-    assert_eq!(misfit.to_string(), "key is not base64, as binary is in JSON");
+    assert_eq!(mismatch.to_string(), "key is not base64, as binary is in JSON");
 }
 
 #[test]
-fn answers_of_handlers_are_read() {
+fn decodes_handler_responses() {
     let arguments = handle_arguments(event(), EventContext { offset: 7, ..EventContext::default() });
     let Ok(Tree::Struct(arguments)) = Tree::read(Protocol::Binary, &arguments, Limits::default()) else { panic!() };
     assert_eq!(v1::Event::read(arguments[0].1.clone(), Form::Plain), Ok(event()));

@@ -1,4 +1,4 @@
-//! Values of Rust as those of Thrift.
+//! Conversions between Rust values and Thrift values.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,31 +9,31 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use weft_thrift_wire::{Error, Kind, Limits, Protocol, Tree};
 
-/// Some writers end base64 with `=`, some do not.
+/// Accepts base64 with or without padding, because Thrift libraries differ.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// How a protocol has binary.
+/// How a protocol represents the `binary` type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// As it is.
+    /// Raw bytes.
     Plain,
-    /// As base64, in JSON.
+    /// Base64 text, as in the JSON protocol.
     Base64,
 }
 
 impl Form {
-    /// That of a protocol.
+    /// Returns the representation that `protocol` uses.
     pub fn of(protocol: Protocol) -> Form {
         if protocol == Protocol::Json { Form::Base64 } else { Form::Plain }
     }
 
-    /// Reads the struct of a message.
+    /// Decodes a message body in any protocol.
     ///
     /// # Errors
-    /// Why it is none.
+    /// The body is not a valid struct, or exceeds `limits`.
     pub fn read(protocol: Protocol, body: &[u8], limits: Limits) -> Result<Tree, Error> {
         match Form::of(protocol) {
             Form::Plain => Tree::read(protocol, body, limits),
@@ -42,24 +42,24 @@ impl Form {
     }
 }
 
-/// A value that is not as the IDL has it.
+/// A value that does not match the IDL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Misfit {
-    /// The fields that lead to it, the outermost first.
-    place: Vec<&'static str>,
-    what: String,
+pub struct Misfit/*=>IdlMismatch*/ {
+    /// The names of the enclosing fields, outermost first.
+    place/*=>path*/: Vec<&'static str>,
+    what/*=>problem*/: String,
 }
 
 impl Misfit {
-    pub(crate) fn new(what: impl Into<String>) -> Misfit {
-        Misfit { place: Vec::new(), what: what.into() }
+    pub(crate) fn new(problem: impl Into<String>) -> Misfit {
+        Misfit { place: Vec::new(), what: problem.into() }
     }
 
     fn not(tree: &Tree, wanted: impl fmt::Display) -> Misfit {
         Misfit::new(format!("is a value of the type {:?}; weft.thrift has {wanted}", tree.kind()))
     }
 
-    /// The same, of the field in which it is.
+    /// Prepends an enclosing field to the path.
     pub(crate) fn within(mut self, field: &'static str) -> Misfit {
         self.place.insert(0, field);
         self
@@ -72,28 +72,28 @@ impl fmt::Display for Misfit {
     }
 }
 
-/// What a field, an argument or a result can be.
+/// A Rust type that can be a Thrift field, argument or result.
 pub trait Value: Sized {
-    /// Its type on the wire.
+    /// The wire type.
     const KIND: Kind;
 
-    /// Its type in the IDL; of every enum, `enum`.
+    /// Returns the type's name in the IDL, or `enum` for any enum.
     fn idl() -> String;
 
-    /// What stands for one that is not there; `None`: it must be there.
+    /// Returns the default for a missing field, or `None` if the field is required.
     fn absent() -> Option<Self>;
 
-    /// Reads it.
+    /// Converts from a Thrift value.
     ///
     /// # Errors
-    /// It has another type, or a value that its type does not allow.
+    /// The value has the wrong type or is out of range.
     fn read(tree: Tree, form: Form) -> Result<Self, Misfit>;
 
-    /// `None`: it is left out.
+    /// Converts to a Thrift value. `None` omits the field.
     fn write(self, form: Form) -> Option<Tree>;
 }
 
-/// A type that is one of the wire's.
+/// Implements `Value` for a type that maps directly to a wire type.
 macro_rules! plain {
     ($type:ty, $kind:ident, $idl:literal) => {
         impl Value for $type {
@@ -122,7 +122,7 @@ plain!(bool, Bool, "bool");
 plain!(i64, I64, "i64");
 plain!(f64, Double, "double");
 
-/// A type without a sign as one with a sign: Thrift has no other.
+/// Implements `Value` for an unsigned integer. Thrift has only signed ones, so writing saturates.
 macro_rules! unsigned {
     ($type:ty, $kind:ident, $signed:ty, $idl:literal) => {
         impl Value for $type {
@@ -151,7 +151,7 @@ macro_rules! unsigned {
 unsigned!(u32, I32, i32, "i32");
 unsigned!(u64, I64, i64, "i64");
 
-/// An enum: messages of `weft.v1` have no other numbers with a sign of this size. 0, unspecified, is left out.
+/// An enum: `weft.v1` uses `i32` for nothing else. 0 means unspecified, and is omitted.
 impl Value for i32 {
     const KIND: Kind = Kind::I32;
 
@@ -285,7 +285,7 @@ impl<K: Value + Ord, V: Value> Value for BTreeMap<K, V> {
     }
 }
 
-/// What a method without a result returns.
+/// The result of a `void` method.
 impl Value for () {
     const KIND: Kind = Kind::Struct;
 
@@ -317,12 +317,12 @@ impl Fields {
         if let Tree::Struct(fields) = tree { Ok(Fields { fields, form }) } else { Err(Misfit::not(&tree, "a struct")) }
     }
 
-    /// Takes the field `id` out. Those that nobody takes are of a newer IDL.
+    /// Removes and converts the field `id`. Fields that are never taken are ignored, so clients can use a newer IDL.
     pub(crate) fn take<T: Value>(&mut self, id: i16, name: &'static str) -> Result<T, Misfit> {
         let read = match self.fields.iter().position(|(known, _)| *known == id) {
-            Some(place) => T::read(self.fields.swap_remove(place).1, self.form),
+            Some(index) => T::read(self.fields.swap_remove(index).1, self.form),
             None => T::absent().ok_or_else(|| Misfit::new(format!("is missing: it is the field {id}"))),
         };
-        read.map_err(|misfit| misfit.within(name))
+        read.map_err(|mismatch| mismatch.within(name))
     }
 }

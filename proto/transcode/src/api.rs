@@ -1,35 +1,36 @@
-//! The API: each route with its method, and the route of a request.
+//! Binds routes to gRPC methods, and matches requests to routes.
 
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::comments::comment;
 use crate::template::Template;
 
-/// A row of the table: requests of this HTTP method and path are calls of `rpc`.
+/// Maps an HTTP method and path to a gRPC method.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     /// `GET`, `POST`, `PUT`, `PATCH` or `DELETE`.
     pub method: &'static str,
-    /// What is in braces is a field of the request's message.
+    /// The path template. Names in braces are fields of the request message.
     pub path: &'static str,
-    /// `weft.v1.Topics/ListTopics`, without `weft.v1.`.
+    /// The gRPC method without its package, such as `Topics/ListTopics`.
     pub rpc: &'static str,
-    /// What the body fills.
+    /// The part of the request message that the HTTP body holds.
     pub body: Body,
-    /// A field that the path stands for, with its value.
+    /// A field that the route sets to a constant, and its value.
     pub fixed: Option<(&'static str, &'static str)>,
-    /// Its name in the OpenAPI document and what it does, where the RPC's are another route's.
-    pub own: Option<(&'static str, &'static str)>,
+    /// The OpenAPI operation name and description, for a method that has several routes.
+    pub own/*=>name_override*/: Option<(&'static str, &'static str)>,
 }
 
-/// What the body of a request fills. Fields that neither it nor the path has may be in the query.
+/// The part of a request message that the HTTP body holds. Fields that are in neither the body nor the path may be
+/// query parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// Nothing: there is none.
+    /// The request has no body.
     None,
-    /// The request's message.
+    /// The whole message.
     Message,
-    /// One field of it.
+    /// One field of the message.
     Field(&'static str),
 }
 
@@ -38,44 +39,44 @@ impl Route {
         Route { method, path, rpc, body, fixed: None, own: None }
     }
 
-    /// Reads.
+    /// A GET route, without a body.
     pub const fn get(path: &'static str, rpc: &'static str) -> Route {
         Route::new("GET", path, rpc, Body::None)
     }
 
-    /// Makes something, or has something done.
+    /// A POST route whose body is the request message.
     pub const fn post(path: &'static str, rpc: &'static str) -> Route {
         Route::new("POST", path, rpc, Body::Message)
     }
 
-    /// Puts something in the place of what was there.
+    /// A PUT route whose body is the request message.
     pub const fn put(path: &'static str, rpc: &'static str) -> Route {
         Route::new("PUT", path, rpc, Body::Message)
     }
 
-    /// Changes what the body names.
+    /// A PATCH route whose body is the request message.
     pub const fn patch(path: &'static str, rpc: &'static str) -> Route {
         Route::new("PATCH", path, rpc, Body::Message)
     }
 
-    /// Deletes.
+    /// A DELETE route, without a body.
     pub const fn delete(path: &'static str, rpc: &'static str) -> Route {
         Route::new("DELETE", path, rpc, Body::None)
     }
 
-    /// The same, whose body is one field.
+    /// Maps the body to one field of the request message.
     pub const fn of_field(mut self, field: &'static str) -> Route {
         self.body = Body::Field(field);
         self
     }
 
-    /// The same, whose path says that `field` is `value`.
+    /// Sets `field` to the constant `value` in every request.
     pub const fn fixed(mut self, field: &'static str, value: &'static str) -> Route {
         self.fixed = Some((field, value));
         self
     }
 
-    /// The same by another name, since the RPC has more than one route; `text` says what it does.
+    /// Overrides the operation's name and description, for a method that has several routes.
     pub const fn named(mut self, name: &'static str, text: &'static str) -> Route {
         self.own = Some((name, text));
         self
@@ -85,20 +86,20 @@ impl Route {
 /// A route with the descriptor of its method.
 #[derive(Debug)]
 pub struct Operation {
-    /// Its row.
+    /// The route.
     pub route: Route,
-    /// What is called.
+    /// The gRPC method.
     pub rpc: MethodDescriptor,
     pub(crate) template: Template,
 }
 
 impl Operation {
-    /// Its name in the OpenAPI document.
+    /// Returns the operation's name in the OpenAPI document.
     pub fn name(&self) -> &str {
         self.route.own.map_or_else(|| self.rpc.name(), |(name, _)| name)
     }
 
-    /// What it does: the comment of its method, unless the route has its own.
+    /// Returns the route's own description, or else the method's comment.
     pub fn description(&self) -> String {
         if let Some((_, text)) = self.route.own {
             return text.to_owned();
@@ -106,7 +107,7 @@ impl Operation {
         comment(&self.rpc.parent_service().parent_file(), self.rpc.path())
     }
 
-    /// The first sentence of that.
+    /// Returns the first sentence of the description.
     pub fn summary(&self) -> String {
         let text = self.description();
         let end = text.find(". ").unwrap_or(text.len());
@@ -114,35 +115,35 @@ impl Operation {
     }
 }
 
-/// All routes.
+/// A route table, resolved against descriptors.
 #[derive(Debug)]
 pub struct Api {
     operations: Vec<Operation>,
 }
 
-/// The operation that a request asks for.
+/// The operation that matches a request.
 #[derive(Debug)]
-pub struct Found<'a> {
-    /// What is called.
+pub struct Found/*=>RouteMatch*/<'a> {
+    /// The matched operation.
     pub operation: &'a Operation,
-    /// Fields that the path holds.
+    /// The field values captured from the path.
     pub(crate) values: Vec<(&'static str, String)>,
 }
 
-/// Why a request is none of the API's.
+/// No route matches a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Missing {
-    /// There is no such path.
+pub enum Missing/*=>RouteError*/ {
+    /// No route has this path.
     Path,
-    /// There is, with these methods.
+    /// The path exists, but only with these HTTP methods.
     Method(Vec<&'static str>),
 }
 
 impl Api {
-    /// The API of a table whose methods are those of `package`.
+    /// Resolves `routes`, whose methods are in `package`.
     ///
     /// # Errors
-    /// The row whose method, or one of whose fields, is not in the descriptors.
+    /// A route refers to a method or field that the descriptors lack.
     pub fn new(pool: &DescriptorPool, package: &str, routes: &[Route]) -> Result<Api, String> {
         let operations = routes.iter().map(|route| {
             let (service, method) = route.rpc.split_once('/').unwrap_or((route.rpc, ""));
@@ -160,7 +161,7 @@ impl Api {
             Ok(Operation { route: *route, rpc, template })
         });
         let mut operations = operations.collect::<Result<Vec<_>, String>>()?;
-        // A verb is told from a name that ends with a colon and a word.
+        // Routes with a verb go first. Otherwise a path field would capture `name:verb` as a name.
         operations.sort_by_key(|operation| !operation.template.has_verb());
         Ok(Api { operations })
     }
@@ -170,10 +171,10 @@ impl Api {
         self.operations.iter()
     }
 
-    /// The operation of a request.
+    /// Finds the operation for a request.
     ///
     /// # Errors
-    /// There is none for the path, or none with the method.
+    /// No route has the path, or none of those has the HTTP method.
     pub fn find(&self, method: &str, path: &str) -> Result<Found<'_>, Missing> {
         let mut allowed = Vec::new();
         for operation in &self.operations {

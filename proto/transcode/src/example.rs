@@ -1,26 +1,26 @@
-//! What a message may look like, for somebody who is to write one.
+//! Generates a JSON template of a message, for users to fill in.
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 
 use crate::write;
 
-/// Fields of an example, those within its messages counted. Others are left out.
+/// Maximum number of fields in an example, including nested ones. The rest are omitted.
 const FIELDS_MAX: usize = 200;
-/// Messages within each other.
+/// Maximum nesting of messages.
 const DEPTH_MAX: usize = 6;
-/// Types that hold nothing that JSON could show until somebody says what.
+/// Dynamically typed messages, whose default value has no JSON form.
 const OPEN: [&str; 2] = ["google.protobuf.Any", "google.protobuf.Value"];
 
-/// A message with its fields, as JSON on one line: each holds what stands for nothing. Lists of messages have one, and of fields that
-/// exclude each other the first is there. `read` takes it back.
+/// Returns one line of JSON with the message's fields at their default values. Repeated message fields have one
+/// element, and a oneof shows its first field. `read` accepts the result.
 pub fn example(of: &MessageDescriptor) -> String {
     let mut left = FIELDS_MAX;
     let message = filled(of, &mut Vec::new(), &mut left);
-    // What has no form in JSON was left out; if there is more of it, an empty message is an example, too.
+    // `filled` omits the known types without a JSON form. If another one fails, fall back to an empty message.
     write(&message).map_or_else(|_| "{}".to_owned(), |json| String::from_utf8_lossy(&json).into_owned())
 }
 
-/// `above`: the messages that it is within; none is within itself, or there would be no end.
+/// Builds the example. `above` holds the enclosing message types, to cut off recursion.
 fn filled(of: &MessageDescriptor, above: &mut Vec<MessageDescriptor>, left: &mut usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(of.clone());
     above.push(of.clone());
@@ -42,7 +42,7 @@ fn filled(of: &MessageDescriptor, above: &mut Vec<MessageDescriptor>, left: &mut
     message
 }
 
-/// Maps are there without being filled. Of a oneof the first field stands for all.
+/// Skips maps, which are written even when empty, and all but the first field of a oneof.
 fn is_shown(field: &FieldDescriptor) -> bool {
     let is_first = |first: Option<FieldDescriptor>| first.is_some_and(|first| first.number() == field.number());
     !field.is_map() && field.containing_oneof().is_none_or(|oneof| is_first(oneof.fields().next()))
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(shown["events"][0]["headers"], json!({}), "{shown}");
         let schedule: Value = serde_json::from_str(&example(&of("weft.v1.Schedule"))).expect("JSON");
         let whens = ["cron", "everyMs", "atMs"].iter().filter(|name| schedule.get(name).is_some());
-        assert_eq!(whens.count(), 1, "one of those that exclude each other: {schedule}");
+        assert_eq!(whens.count(), 1, "exactly one field of the oneof: {schedule}");
         let own = pool.all_messages().filter(|it| it.package_name() == "weft.v1" && !it.is_map_entry());
         for message in own {
             let shown = example(&message);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_itself_has_an_end() {
+    fn example_of_a_recursive_message_is_finite() {
         let of = DescriptorPool::global().get_message_by_name("google.protobuf.DescriptorProto").expect("known");
         let shown = example(&of);
         assert!(shown.len() < 20_000 && read(&of, shown.as_bytes()).is_ok(), "{shown}");

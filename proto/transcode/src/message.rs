@@ -1,4 +1,4 @@
-//! Messages from JSON and to JSON, as protobuf's canonical mapping has it.
+//! Converts messages to and from protobuf's canonical JSON mapping.
 //!
 //! Source: <https://protobuf.dev/programming-guides/json/>.
 
@@ -8,12 +8,13 @@ use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, Refle
 use serde::de::IgnoredAny;
 use serde_json::error::Category;
 
-/// What is wrong with a request, and where.
+/// An error in a request or other document, with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
-    /// The field, as JSON names it: `events[2].timeMs`; of an unknown field what it is in. Empty: the request as a whole.
+pub struct Fault/*=>FieldError*/ {
+    /// The field's JSON path, such as `events[2].timeMs`. For an unknown field it is the parent's path. Empty for the
+    /// whole document.
     pub path: String,
-    /// One sentence: what is there, and what would be right.
+    /// One sentence that states the problem and, if possible, the remedy.
     pub reason: String,
 }
 
@@ -34,12 +35,13 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// Reads a message from JSON. No text at all is a message without fields.
+/// Parses a message from JSON. Blank input is an empty message.
 ///
-/// 64-bit integers may be numbers or strings, enums names or numbers, bytes are base64. At most 127 levels deep.
+/// 64-bit integers may be numbers or strings, and enums may be names or numbers. Bytes are base64. Nesting is limited
+/// to 127 levels.
 ///
 /// # Errors
-/// The first field that is unknown or does not hold what it should.
+/// Returns the first unknown or invalid field.
 pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault> {
     if json.iter().all(u8::is_ascii_whitespace) {
         return Ok(DynamicMessage::new(of.clone()));
@@ -54,10 +56,10 @@ pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault
     Ok(message)
 }
 
-/// Reads messages that follow each other, as lines of JSON do.
+/// Parses a sequence of messages, such as newline-delimited JSON.
 ///
 /// # Errors
-/// As of `read`; its path begins with the message's place, from 0.
+/// As for `read`, with the message's 0-based index at the start of the path.
 pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessage>, Fault> {
     let mut values = serde_json::Deserializer::from_slice(json).into_iter::<IgnoredAny>();
     let mut messages = Vec::new();
@@ -65,8 +67,8 @@ pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessag
     while let Some(value) = values.next() {
         value.map_err(|error| Fault::new("", format!("invalid JSON: {error}")))?;
         let message = read(of, &json[start..values.byte_offset()]);
-        let place = messages.len();
-        messages.push(message.map_err(|fault| Fault { path: format!("[{place}].{}", fault.path), ..fault })?);
+        let index = messages.len();
+        messages.push(message.map_err(|fault| Fault { path: format!("[{index}].{}", fault.path), ..fault })?);
         start = values.byte_offset();
     }
     Ok(messages)
@@ -74,7 +76,7 @@ pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessag
 
 fn fault(error: &serde_json::Error, path: &serde_path_to_error::Path) -> Fault {
     match error.classify() {
-        // Where it stops to be JSON is a place in the text, not a field.
+        // A syntax error has a position in the text, but no field path.
         Category::Syntax | Category::Eof | Category::Io => Fault::new("", format!("invalid JSON: {error}")),
         Category::Data => {
             let path = path.to_string();
@@ -85,11 +87,11 @@ fn fault(error: &serde_json::Error, path: &serde_path_to_error::Path) -> Fault {
 
 /// Writes a message as JSON, on one line.
 ///
-/// 64-bit integers become strings and enums names. What is 0, false or empty is there, too, so that its readers need no list
-/// of fields; what can be absent, and is, is not.
+/// 64-bit integers become strings, and enums become names. Fields that are 0, false or empty are included, so that
+/// readers need not know the defaults. Unset optional fields are omitted.
 ///
 /// # Errors
-/// It holds what JSON has no form for: an `Any` of a type that its descriptors lack, a `Timestamp` past the year 9999.
+/// The message has no JSON form, for example an `Any` of an unknown type or a `Timestamp` after the year 9999.
 pub fn write(message: &DynamicMessage) -> Result<Vec<u8>, Fault> {
     let options = SerializeOptions::new().skip_default_fields(false);
     let mut json = Vec::new();
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_survives_the_way_through_json() {
+    fn message_round_trips_through_json() {
         let event = v1::Event {
             key: "alice".into(),
             data: vec![0, 255].into(),
@@ -126,13 +128,13 @@ mod tests {
         let json = String::from_utf8(write(&message).expect("writes")).expect("text");
         assert!(json.contains(r#""key":"YWxpY2U=","data":"AP8=""#), "{json}");
         assert!(json.contains(r#""timeMs":"9223372036854775807""#), "{json}");
-        assert!(json.contains(r#""handledTimeoutMs":0"#), "what is 0 is there: {json}");
+        assert!(json.contains(r#""handledTimeoutMs":0"#), "default values are included: {json}");
         let back = read(&of("PublishRequest"), json.as_bytes()).expect("reads");
         assert_eq!(v1::PublishRequest::decode(&*back.encode_to_vec()), Ok(request));
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_place() {
+    fn errors_name_the_invalid_field() {
         let wrong = |name: &str, json: &str| read(&of(name), json.as_bytes()).expect_err(json);
         let cases = [
             (r#"{"partitions": "many"}"#, "partitions"),
@@ -178,7 +180,7 @@ mod tests {
         };
         weft_fuzz::run(&good.map(<[u8]>::to_vec), |input| match read(&of, input) {
             Ok(message) => {
-                let back = read(&of, json(&message).to_string().as_bytes()).expect("what was written can be read");
+                let back = read(&of, json(&message).to_string().as_bytes()).expect("the written JSON parses");
                 assert_eq!(json(&back), json(&message));
             }
             Err(fault) => assert!(!fault.reason.is_empty()),

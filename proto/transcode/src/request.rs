@@ -1,4 +1,4 @@
-//! The message of a request: what its path, its query and its body say together.
+//! Builds a request message from the path, the query and the body.
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
 
@@ -6,10 +6,10 @@ use crate::api::{Body, Found};
 use crate::{Fault, message, text};
 
 impl Found<'_> {
-    /// The message that the method takes. `query` is what follows the question mark.
+    /// Builds the gRPC request message. `query` excludes the question mark.
     ///
     /// # Errors
-    /// What is wrong with a parameter or a field, or that two places say different things of one.
+    /// A parameter or field is invalid, or two parts of the request give it different values.
     pub fn message(&self, query: &str, body: &[u8]) -> Result<DynamicMessage, Fault> {
         let of = self.operation.rpc.input();
         let mut message = match self.operation.route.body {
@@ -35,7 +35,8 @@ impl Found<'_> {
     }
 }
 
-/// Where a bool `set_x` says that the list or the bytes `x` replace what was there, those that hold something say so themselves.
+/// Sets the flag `set_x` for each non-empty list or bytes field `x`, so that HTTP clients need not send it to replace
+/// the value.
 fn replace(message: &mut DynamicMessage) {
     for flag in message.descriptor().fields() {
         let field = flag.name().strip_prefix("set_").and_then(|name| message.descriptor().get_field_by_name(name));
@@ -46,7 +47,7 @@ fn replace(message: &mut DynamicMessage) {
     }
 }
 
-/// A message one of whose fields is the body.
+/// Builds a message whose field `name` is parsed from the body.
 fn wrapped(of: &MessageDescriptor, name: &str, body: &[u8]) -> Result<DynamicMessage, Fault> {
     let field = of.get_field_by_name(name).expect("the API was made with its fields");
     let kind = field.kind();
@@ -56,12 +57,12 @@ fn wrapped(of: &MessageDescriptor, name: &str, body: &[u8]) -> Result<DynamicMes
     Ok(message)
 }
 
-/// The field that a parameter of the query fills: by its name in JSON, or in the .proto file.
+/// Finds the field for a query parameter, by its JSON name or its .proto name.
 fn parameter(of: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
     of.get_field_by_json_name(name).or_else(|| of.get_field_by_name(name)).filter(is_parameter)
 }
 
-/// Whether text can say what a field holds.
+/// Returns whether a field can be a query parameter.
 pub(crate) fn is_parameter(field: &FieldDescriptor) -> bool {
     !field.is_map() && field.kind().as_message().is_none()
 }
@@ -75,18 +76,18 @@ fn unknown(of: &MessageDescriptor, name: &str) -> Fault {
     Fault::new(name, reason)
 }
 
-/// Sets a field, or adds to a list. Whoever says the same thing twice is not wrong.
-fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: &str, place: &str) -> Result<(), Fault> {
-    let said = text::value(field, value).map_err(|reason| Fault::new(field.json_name(), reason))?;
+/// Sets a field, or appends to a list. Setting a field again to the same value is allowed.
+fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: &str, source: &str) -> Result<(), Fault> {
+    let parsed = text::value(field, value).map_err(|reason| Fault::new(field.json_name(), reason))?;
     if field.is_list() {
-        message.get_field_mut(field).as_list_mut().expect("a list").push(said);
+        message.get_field_mut(field).as_list_mut().expect("a list").push(parsed);
         return Ok(());
     }
-    if message.has_field(field) && *message.get_field(field) != said {
-        let reason = format!("{place} is {value:?}, which conflicts with another part of the request");
+    if message.has_field(field) && *message.get_field(field) != parsed {
+        let reason = format!("{source} is {value:?}, which conflicts with another part of the request");
         return Err(Fault::new(field.json_name(), reason));
     }
-    message.set_field(field, said);
+    message.set_field(field, parsed);
     Ok(())
 }
 

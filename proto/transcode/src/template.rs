@@ -1,12 +1,12 @@
-//! Paths with fields in them: `/v1/topics/{topic}/groups/{group}:settle`.
+//! Path templates, such as `/v1/topics/{topic}/groups/{group}:settle`.
 
 use percent_encoding::percent_decode_str;
 
-/// A path with fields in it.
+/// A parsed path template.
 #[derive(Clone, Debug)]
 pub(crate) struct Template {
     segments: Vec<Segment>,
-    /// What follows the last segment behind a colon.
+    /// The custom verb after the final colon.
     verb: Option<&'static str>,
 }
 
@@ -29,7 +29,7 @@ impl Template {
         Template { segments: path.trim_start_matches('/').split('/').map(segment).collect(), verb }
     }
 
-    /// Whether a verb is the last that it wants: such a template is tried before one that takes the whole segment.
+    /// Returns whether the template ends with a verb. Such templates must be tried first.
     pub(crate) fn has_verb(&self) -> bool {
         self.verb.is_some()
     }
@@ -42,8 +42,8 @@ impl Template {
         })
     }
 
-    /// What the fields hold in a path; `None` if it is another one. Text that is no UTF-8 is in no path.
-    pub(crate) fn fit(&self, path: &str) -> Option<Vec<(&'static str, String)>> {
+    /// Matches a path and returns the percent-decoded field values. A value that is not UTF-8 does not match.
+    pub(crate) fn fit/*=>captures*/(&self, path: &str) -> Option<Vec<(&'static str, String)>> {
         let path = match self.verb {
             Some(verb) => path.strip_suffix(verb)?.strip_suffix(':')?,
             None => path,

@@ -1,13 +1,13 @@
-//! Values of fields from plain text: what a path or a query says.
+//! Parses field values from path segments and query parameters.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
 use prost_reflect::{FieldDescriptor, Kind, Value};
 
-/// The value of one field, or of one element of a list.
+/// Parses the value of a field, or one element of a repeated field.
 ///
 /// # Errors
-/// What a field of this kind looks like.
+/// A message that describes the expected format.
 pub(crate) fn value(field: &FieldDescriptor, text: &str) -> Result<Value, String> {
     let number = |value: Option<Value>| value.ok_or_else(|| format!("{text:?} is not a valid {}", kind(field)));
     match field.kind() {
@@ -34,7 +34,7 @@ pub(crate) fn value(field: &FieldDescriptor, text: &str) -> Result<Value, String
     }
 }
 
-/// What a field holds, for a person.
+/// Describes a field's type for an error message.
 fn kind(field: &FieldDescriptor) -> &'static str {
     match field.kind() {
         Kind::Bool => "bool: write true or false",

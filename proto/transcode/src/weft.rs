@@ -5,10 +5,10 @@
 
 use crate::api::Route;
 
-/// The package of its services.
+/// The protobuf package of the API's services.
 pub const PACKAGE: &str = "weft.v1";
 
-/// The table.
+/// The route table.
 pub const ROUTES: &[Route] = &[
     Route::get("/v1/topics", "Topics/ListTopics"),
     Route::post("/v1/topics", "Topics/CreateTopic"),
@@ -98,14 +98,14 @@ pub const ROUTES: &[Route] = &[
 ];
 
 /// Methods without a route, each with the reason.
-pub const ELSEWHERE: &[(&str, &str)] = &[
+pub const ELSEWHERE/*=>UNROUTED_METHODS*/: &[(&str, &str)] = &[
     ("Events/PublishStream", "a stream of requests: /v1/topics/{topic}/events takes batches"),
     ("Events/Subscribe", "a stream of requests: /v1/topics/{topic}/events and a group's own paths serve subscribers"),
     ("Backups/ExportPartition", "it returns packed batches: use `weft backup`"),
     ("Backups/RestoreTopic", "a step of a restore: use `weft backup`"),
     ("Backups/RestorePartition", "it takes packed batches: use `weft backup`"),
-    ("EventHandler/Handle", "handlers serve it, and no node"),
-    ("EventHandler/HandleBatch", "handlers serve it, and no node"),
+    ("EventHandler/Handle", "it is implemented by handlers, not by nodes"),
+    ("EventHandler/HandleBatch", "it is implemented by handlers, not by nodes"),
 ];
 
 #[cfg(test)]
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verb_is_told_from_a_name_with_a_colon() {
+    fn distinguishes_verbs_from_names_with_a_colon() {
         let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("good descriptors");
         let api = Api::new(&pool, PACKAGE, ROUTES).expect("all methods and fields are there");
         let name = |method, path| api.find(method, path).map(|found| found.operation.name().to_owned());

@@ -1,4 +1,4 @@
-//! Attributes by name, in text, as both modes have them: which field of the event each one is.
+//! Maps CloudEvents attributes, as text, to and from the fields of `Event`. All modes use it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,22 +25,22 @@ pub const HEADERS: &str = "weftheaders";
 pub const OPAQUE_DATA: &str = "weft-opaque-data";
 /// Bounds memory only. The publish enforces `HEADERS_MAX`, with the same error in every protocol.
 pub(super) const PARSED_HEADERS_MAX: usize = 4 * HEADERS_MAX;
-/// Extensions that say where an event was. They are made anew with each delivery.
-const PLACE: [&str; 4] = ["weftpartition", "weftoffset", "weftepoch", "weftattempt"];
-/// Names with a meaning of their own, beside all that begin with `weft`.
-const TAKEN: [&str; 9] =
+/// Extensions that hold an event's position. They are generated for each delivery and ignored on publish.
+const PLACE/*=>POSITION_EXTENSIONS*/: [&str; 4] = ["weftpartition", "weftoffset", "weftepoch", "weftattempt"];
+/// Reserved attribute names. All names that start with `weft` are reserved too.
+const TAKEN/*=>RESERVED_NAMES*/: [&str; 9] =
     ["specversion", "id", "source", "type", "subject", "time", "datacontenttype", "partitionkey", "data"];
 
-/// An event whose attributes come one by one.
+/// Builds an event from attributes that arrive one at a time.
 #[derive(Default)]
-pub(super) struct Draft {
+pub(super) struct Draft/*=>EventBuilder*/ {
     event: Event,
     specversion: bool,
     exact_time: Option<String>,
 }
 
-/// What is wrong with an attribute.
-pub(super) struct Wrong {
+/// An invalid attribute.
+pub(super) struct Wrong/*=>AttributeError*/ {
     attribute: String,
     wrong: String,
 }
@@ -50,14 +50,14 @@ impl Wrong {
         Wrong { attribute: shown(attribute), wrong: wrong.into() }
     }
 
-    /// `event`: which of a batch, from 1.
+    /// Adds the event's 1-based position in its batch.
     pub(super) fn of(self, event: Option<usize>) -> Unreadable {
         Unreadable::Attribute { event, attribute: self.attribute, wrong: self.wrong }
     }
 }
 
 impl Draft {
-    /// Takes an attribute. One that is empty counts as absent, except extensions.
+    /// Sets an attribute. An empty value counts as absent, except for extensions.
     pub(super) fn set(&mut self, name: &str, value: String) -> Result<(), Wrong> {
         let event = &mut self.event;
         match name {
@@ -118,7 +118,7 @@ impl Draft {
         Ok(())
     }
 
-    /// What the data says of itself, unless an attribute did.
+    /// Sets the content type unless an attribute has set it.
     pub(super) fn implied_content_type(&mut self, content_type: &str) {
         if self.event.datacontenttype.is_empty() {
             self.event.datacontenttype = content_type.to_owned();
@@ -129,7 +129,7 @@ impl Draft {
         &self.event.datacontenttype
     }
 
-    /// The event, if nothing is missing that a CloudEvent has.
+    /// Returns the event, or an error if a required attribute is missing.
     pub(super) fn finish(mut self, data: Bytes) -> Result<Event, Wrong> {
         if let Some(time) = self.exact_time.take() {
             let headers = &mut self.event.headers;
@@ -175,17 +175,17 @@ pub fn is_extension(name: &str) -> bool {
     has_letters_and_digits(name) && !name.starts_with("weft") && !TAKEN.contains(&name)
 }
 
-/// Says all attributes of a delivered event but `datacontenttype`, by name and value.
-pub(super) fn each(delivered: &Delivered, mut say: impl FnMut(&str, &str)) {
+/// Calls `emit` with the name and value of every attribute except `datacontenttype`.
+pub(super) fn each/*=>for_each_attribute*/(delivered: &Delivered, mut emit: impl FnMut(&str, &str)) {
     let Delivered { namespace, topic, partition, offset, epoch, attempt, event } = *delivered;
     let or = |value: &'_ str, missing: String| if value.is_empty() { missing } else { value.to_owned() };
-    say("specversion", "1.0");
-    say("id", &or(&event.id, format!("{namespace}/{topic}/{partition}/{offset}")));
-    say("source", &or(&event.source, format!("weft:{namespace}/{topic}")));
-    say("type", &or(&event.r#type, "weft.event".to_owned()));
+    emit("specversion", "1.0");
+    emit("id", &or(&event.id, format!("{namespace}/{topic}/{partition}/{offset}")));
+    emit("source", &or(&event.source, format!("weft:{namespace}/{topic}")));
+    emit("type", &or(&event.r#type, "weft.event".to_owned()));
     let mut some = |name: &str, value: Cow<'_, str>| {
         if !value.is_empty() {
-            say(name, &value);
+            emit(name, &value);
         }
     };
     some("subject", event.subject.as_str().into());
@@ -207,5 +207,5 @@ pub(super) fn each(delivered: &Delivered, mut say: impl FnMut(&str, &str)) {
     if !others.is_empty() {
         some(HEADERS, serde_json::to_string(&others).unwrap_or_default().into());
     }
-    extensions.into_iter().for_each(|(name, value)| say(name, value));
+    extensions.into_iter().for_each(|(name, value)| emit(name, value));
 }

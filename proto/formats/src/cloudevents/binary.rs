@@ -12,7 +12,7 @@ use super::attributes::{Draft, Wrong, each};
 use super::{Delivered, Unreadable};
 
 const PREFIX: &str = "ce-";
-/// Beside them all that is not ASCII.
+/// The ASCII characters to percent-encode. Non-ASCII characters are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Result<Event, Unreadable> {
@@ -36,7 +36,7 @@ pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Resu
     draft.finish(body).map_err(|wrong| wrong.of(None))
 }
 
-/// A header's value: percent-encoded, and in quotes if an older client wrote it.
+/// Decodes a header value, which is percent-encoded and, from older clients, quoted.
 fn text(value: &HeaderValue) -> Result<String, Option<Wrong>> {
     let bytes = value.as_bytes();
     let unquoted = match bytes.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")) {
@@ -46,7 +46,7 @@ fn text(value: &HeaderValue) -> Result<String, Option<Wrong>> {
     percent_decode(&unquoted).decode_utf8().map(Cow::into_owned).map_err(|_| None)
 }
 
-/// Without the backslashes that stand before other characters.
+/// Removes backslash escapes.
 fn unescaped(quoted: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(quoted.len());
     let mut bytes = quoted.iter();
@@ -56,7 +56,7 @@ fn unescaped(quoted: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// The headers of a request or response whose body is `delivered.event.data`.
+/// Writes the headers of a request or response whose body is `delivered.event.data`.
 pub fn write_headers(delivered: &Delivered, headers: &mut HeaderMap) {
     each(delivered, |name, value| {
         let name = HeaderName::try_from(format!("{PREFIX}{name}"));
@@ -65,7 +65,7 @@ pub fn write_headers(delivered: &Delivered, headers: &mut HeaderMap) {
             headers.insert(name, value);
         }
     });
-    // One with control characters in it says nothing that HTTP could carry.
+    // A content type with control characters is not a valid HTTP header, and is omitted.
     if let Ok(value) = HeaderValue::from_str(&delivered.event.datacontenttype)
         && !value.is_empty()
     {

@@ -16,7 +16,7 @@ use super::attributes::{Draft, OPAQUE_DATA, PARSED_HEADERS_MAX, Wrong, each};
 use super::{Delivered, EVENTS_MAX, Unreadable};
 use crate::{media, shown, strip_bom};
 
-/// Members of one event: its extensions, and what else has a name.
+/// Maximum number of JSON members in one event: the extensions plus the standard attributes.
 const MEMBERS_MAX: usize = PARSED_HEADERS_MAX + 20;
 
 pub(super) fn read(body: &Bytes) -> Result<Event, Unreadable> {
@@ -38,7 +38,7 @@ pub(super) fn read_batch(body: &Bytes) -> Result<Vec<Event>, Unreadable> {
     events.collect()
 }
 
-/// The events of a batch, unread; one more than are allowed at most.
+/// The unparsed events of a batch. At most `EVENTS_MAX + 1` are retained, enough to detect an oversized batch.
 struct Documents<'a>(Vec<&'a RawValue>);
 
 impl<'de: 'a, 'a> Deserialize<'de> for Documents<'a> {
@@ -65,7 +65,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Documents<'a> {
     }
 }
 
-/// The members of one event, unread, each name once.
+/// The unparsed members of one event. Duplicate names are rejected.
 struct Members<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 
 #[derive(Deserialize)]
@@ -100,7 +100,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
     }
 }
 
-/// `body`: what the members are of.
+/// Builds an event from `members`, which must borrow from `body`.
 fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
     let mut draft = Draft::default();
     let mut data = None;
@@ -149,7 +149,8 @@ fn string(value: &RawValue) -> Option<Cow<'_, str>> {
     serde_json::from_str::<Name>(value.get()).ok().map(|Name(text)| text)
 }
 
-/// The member `data`: JSON stays as it stands, text of any other type is taken out of its string.
+/// Reads the member `data`. JSON data is preserved verbatim. For any other content type, the data is the string's
+/// contents.
 fn plain(value: &RawValue, draft: &mut Draft, body: &Bytes) -> Result<Bytes, Wrong> {
     draft.implied_content_type("application/json");
     if media::is_json(draft.content_type()) {
@@ -167,8 +168,9 @@ fn plain(value: &RawValue, draft: &mut Draft, body: &Bytes) -> Result<Bytes, Wro
 
 /// Writes a delivered event as one JSON object, of content type [`super::JSON`].
 ///
-/// Data that is JSON stands in it as it is, with line ends if it has any, unless it is nested deeper than 64 levels. Text is a string, all else is `data_base64`. Data without a
-/// content type is JSON if it can be, else `text/plain`, else bytes.
+/// JSON data is embedded verbatim, including line breaks, unless it is nested more than 64 levels deep. Text is written
+/// as a string, and anything else as `data_base64`. Data without a content type is treated as JSON if it parses,
+/// otherwise as `text/plain` if it is UTF-8, otherwise as bytes.
 pub fn write_json(delivered: &Delivered, document: &mut Vec<u8>) {
     let event = delivered.event;
     let (content_type, data) = written(event);
@@ -181,20 +183,20 @@ pub fn write_json(delivered: &Delivered, document: &mut Vec<u8>) {
         document.extend_from_slice(value);
     };
     let mut text = Vec::new();
-    let mut say = |name: &str, value: &str| {
+    let mut emit = |name: &str, value: &str| {
         text.clear();
         string_into(value, &mut text);
         member(name, &text);
     };
-    each(delivered, &mut say);
+    each(delivered, &mut emit);
     if !content_type.is_empty() {
-        say("datacontenttype", content_type);
+        emit("datacontenttype", content_type);
     }
     match data {
         Data::None => {}
         Data::Json(json) => member("data", json.as_bytes()),
-        Data::Text(text) => say("data", text),
-        Data::Bytes => say("data_base64", &STANDARD.encode(&event.data)),
+        Data::Text(text) => emit("data", text),
+        Data::Bytes => emit("data_base64", &STANDARD.encode(&event.data)),
     }
     document.push(b'}');
 }
@@ -222,11 +224,11 @@ enum Data<'a> {
     Bytes,
 }
 
-/// How deep data may be nested that stands in a document: a client's parser that gives up at it would lose the events beside
-/// it, too. Python's does at 1,000, others at 100.
+/// Maximum nesting depth of embedded JSON data. A client whose parser rejects the depth would also lose the other
+/// events in the document. Python's limit is 1,000, and some parsers stop at 100.
 const DEPTH_MAX: usize = 64;
 
-/// How deep good JSON is nested.
+/// Returns the nesting depth of valid JSON.
 fn depth(json: &[u8]) -> usize {
     let mut depth = 0_usize;
     let mut deepest = 0;
@@ -248,8 +250,8 @@ fn depth(json: &[u8]) -> usize {
     deepest
 }
 
-/// How data is written, and the content type that says so.
-fn written(event: &Event) -> (&str, Data<'_>) {
+/// Chooses the content type and the representation of an event's data.
+fn written/*=>data_representation*/(event: &Event) -> (&str, Data<'_>) {
     let content_type = event.datacontenttype.as_str();
     let data = &event.data[..];
     if data.is_empty() {

@@ -1,10 +1,11 @@
 //! [CloudEvents 1.0](https://github.com/cloudevents/spec) over HTTP, to and from [`Event`].
 //!
-//! A publish: [`read`] the request, hand the events on. A delivery: [`write_json`] or [`write_batch`] for a document (structured and
-//! batched mode), [`write_headers`] for a request whose body is the data (binary mode).
+//! To publish, [`read`] parses a request into events. To deliver, [`write_json`] and [`write_batch`] write a document
+//! (structured and batched mode), and [`write_headers`] writes the headers of a request whose body is the data (binary
+//! mode).
 //!
-//! Two things the event message has no field for travel as headers: `dataschema`, and extensions. Back they come under their names. A header whose
-//! name no extension may have travels in [`HEADERS`].
+//! `Event` has no fields for `dataschema` and extensions, so they are stored as event headers and delivered under their
+//! own names. Event headers whose names are not valid extension names are delivered in [`HEADERS`].
 
 mod attributes;
 mod binary;
@@ -24,58 +25,59 @@ pub use json::{write_batch, write_json};
 
 use crate::{media, shown};
 
-/// The content type of one event as a document.
+/// The content type of structured mode.
 pub const JSON: &str = "application/cloudevents+json";
-/// The content type of a document with several.
+/// The content type of batched mode.
 pub const JSON_BATCH: &str = "application/cloudevents-batch+json";
-/// The most events of one batch.
+/// Maximum number of events in one batch.
 pub const EVENTS_MAX: usize = 1_000;
 
-/// An event as a subscriber gets it: with its place.
+/// An event with its position in the log.
 ///
-/// The place travels as the extensions `weftpartition`, `weftoffset`, `weftepoch` and `weftattempt`, all strings, since CloudEvents'
-/// integers have 32 bits. [`read`] passes over them, so that an event may be published as it was delivered.
+/// The position is written as the extensions `weftpartition`, `weftoffset`, `weftepoch` and `weftattempt`. They are
+/// strings because CloudEvents integers have only 32 bits. [`read`] ignores them, so a delivered event can be
+/// republished as is.
 #[derive(Clone, Copy, Debug)]
-pub struct Delivered<'a> {
+pub struct Delivered/*=>DeliveredEvent*/<'a> {
     pub namespace: &'a str,
     pub topic: &'a str,
     pub partition: u32,
     pub offset: u64,
     pub epoch: u64,
-    /// Counts the deliveries to a group, from 1. `None`: to an observer.
+    /// The delivery attempt in a consumer group, from 1. `None` for an observer.
     pub attempt: Option<u32>,
-    /// What it lacks for a CloudEvent is made of its place: `id`, `source` and `type`.
+    /// A missing `id` or `source` is derived from the position, and a missing `type` defaults to `weft.event`.
     pub event: &'a Event,
 }
 
 /// Why a request holds no events that can be published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
-    /// A format of CloudEvents that is not read here: HTTP's 415.
+pub enum Unreadable/*=>CloudEventError*/ {
+    /// An unsupported CloudEvents format (HTTP 415).
     #[error("the content type is {0}: send {JSON}, {JSON_BATCH}, or the data with its own type and `ce-` headers")]
     MediaType(String),
-    /// More than [`EVENTS_MAX`]: HTTP's 413.
+    /// The batch has more than [`EVENTS_MAX`] events (HTTP 413).
     #[error("the batch holds more than {EVENTS_MAX} events: send it in parts")]
     TooMany,
-    /// The body is not the JSON that its content type promises.
+    /// The body is not the JSON document that its content type specifies.
     #[error("the body is not {expected}: {wrong}")]
     Document { expected: &'static str, wrong: String },
-    /// An event of a batch, from 1 (`None`: the only one), has something wrong with an attribute.
+    /// An attribute is invalid. `event` is the 1-based position in the batch, or `None` for a single event.
     #[error("{}`{attribute}` {wrong}", event.map(|event| format!("event {event}: ")).unwrap_or_default())]
     Attribute { event: Option<usize>, attribute: String, wrong: String },
 }
 
-/// The events of an HTTP request, by its headers and its whole body.
+/// Parses the events of an HTTP request from its headers and complete body.
 ///
-/// Structured and batched mode by their content type; binary mode if there is any `ce-` header. Any other body is the data of one
-/// event with the request's content type and nothing else. An empty batch gives no event.
+/// The content type selects structured or batched mode, and any `ce-` header selects binary mode. Otherwise the body is
+/// the data of one event whose only attribute is the content type. An empty batch yields no events.
 ///
-/// Data that is JSON stays as it stands in the document, byte by byte. It shares `body`: who keeps an event keeps all of them.
+/// JSON data is preserved byte for byte as a slice of `body`, so retaining one event retains the whole body.
 ///
-/// The limits of an event are left to whoever publishes it, but no request costs more memory than a few times its bytes.
+/// The caller must enforce the event limits. Parsing uses at most a small multiple of the request's size in memory.
 ///
 /// # Errors
-/// Which attribute of which event is wrong, and what would be right.
+/// The error names the invalid event and attribute, and the remedy.
 pub fn read(headers: &HeaderMap, body: Bytes) -> Result<Vec<Event>, Unreadable> {
     let content_type = headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let content_type = content_type.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Events in each mode of the binding, and back.
+//! Round trips and errors in each mode of the HTTP binding.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +88,7 @@ ce-weftheaders: {%22weft-opaque-data%22:%22true%22}
 ];
 
 #[test]
-fn the_examples_of_the_specification_say_the_same_in_each_mode() {
+fn specification_examples_parse_equally_in_each_mode() {
     for (document, binary) in EXAMPLES {
         let [event] = &read_text(binary).expect(binary)[..] else { panic!("{binary} is not one event") };
         let structured = read_text(&format!("content-type: application/cloudevents+json; charset=UTF-8\n\n{document}"));
@@ -137,7 +137,7 @@ fn a_body_without_attributes_is_an_event_of_its_type() {
 }
 
 #[test]
-fn json_data_stays_as_it_stands() {
+fn preserves_json_data_verbatim() {
     let data = r#"{"b": 12345678901234567890.10, "a":1e400, "b":"\u00e9"}"#;
     let document = format!(r#"{{"specversion":"1.0","id":"1","source":"s","type":"t","data": {data} }}"#);
     let read = read_text(&format!("content-type: application/cloudevents+json\n\n{document}")).expect("it is an event");
@@ -148,7 +148,7 @@ fn json_data_stays_as_it_stands() {
 }
 
 #[test]
-fn data_that_parsers_give_up_at_is_no_part_of_the_document() {
+fn deeply_nested_json_is_written_as_base64() {
     for (depth, member) in [(64, "\"data\":["), (65, "\"data_base64\":\"")] {
         let data = ["[".repeat(depth), r#""]\"["#.to_owned(), "\"".to_owned(), "]".repeat(depth)].concat();
         let event = Event { data: data.into(), datacontenttype: "application/json".into(), ..Event::default() };
@@ -159,7 +159,7 @@ fn data_that_parsers_give_up_at_is_no_part_of_the_document() {
 }
 
 #[test]
-fn an_event_that_is_no_cloudevent_gets_what_it_lacks() {
+fn fills_in_missing_required_attributes() {
     let event = Event { key: vec![0xff].into(), data: "one espresso".into(), ..Event::default() };
     let mut written = Vec::new();
     write_batch([delivered(&event), Delivered { attempt: None, ..delivered(&event) }], &mut written);
@@ -173,7 +173,7 @@ fn an_event_that_is_no_cloudevent_gets_what_it_lacks() {
 }
 
 #[test]
-fn errors_say_what_is_wrong_where_and_what_would_be_right() {
+fn errors_name_the_attribute_and_the_remedy() {
     const ONE: &str = "content-type: application/cloudevents+json\n\n";
     const BATCH: &str = "content-type: application/cloudevents-batch+json\n\n";
     let good = r#"{"specversion":"1.0","id":"1","source":"s","type":"t"}"#;
@@ -229,7 +229,7 @@ fn errors_say_what_is_wrong_where_and_what_would_be_right() {
     assert!(error.contains("at most 64 extensions"), "{error}");
 }
 
-/// What has a field comes back in it, and nothing is added but what a CloudEvent must have.
+/// Events that have all required attributes, so that a round trip adds nothing.
 fn any_event() -> impl Strategy<Value = Event> {
     let data = prop_oneof![
         (Just("application/json"), "\\{\"[a-z]{1,4}\": ?-?[1-9][0-9]{0,30}\\.[0-9]\\}")
@@ -264,7 +264,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 proptest! {
     #[test]
-    fn events_come_back_as_they_were(events in prop::collection::vec(any_event(), 1..4)) {
+    fn events_round_trip(events in prop::collection::vec(any_event(), 1..4)) {
         let mut documents = Vec::new();
         write_batch(events.iter().map(delivered), &mut documents);
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(JSON_BATCH))]);
@@ -289,7 +289,7 @@ fn fuzz_cloudevents() {
         let mut documents = Vec::new();
         write_batch(events.iter().map(delivered), &mut documents);
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(JSON_BATCH))]);
-        let again = read(&headers, documents.into()).expect("what was written can be read");
+        let again = read(&headers, documents.into()).expect("the written batch parses");
         assert_eq!(again.len(), events.len());
     });
 }

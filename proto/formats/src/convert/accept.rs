@@ -1,51 +1,51 @@
-//! What a client accepts, as HTTP's `Accept` says it (RFC 9110, section 12.5.1).
+//! Content negotiation with the HTTP `Accept` header (RFC 9110, section 12.5.1).
 
 use super::Format;
 use crate::{media, shown};
 
-/// Media types looked at in one header; the others are as if they were not there.
+/// Maximum number of media types read from one header. The rest are ignored.
 const RANGES_MAX: usize = 32;
 
-/// Media types that a client accepts, best first. Empty: anything.
+/// The media types that a client accepts, most preferred first. An empty list accepts anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Accept(Vec<String>);
 
-/// A header that says nothing.
+/// A malformed `Accept` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a valid accept value: write application/json, or application/cbor;q=0.9, application/json;q=0.5")]
 pub struct BadAccept(String);
 
-/// What becomes of an event's data.
+/// The result of content negotiation for one event.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wanted<'a> {
-    AsItWas,
-    /// Converted, and called by the media type that the client has used.
+pub(super) enum Wanted/*=>Negotiated*/<'a> {
+    AsItWas/*=>Unchanged*/,
+    /// Convert to this format, and label the result with the client's media type.
     Format(Format, &'a str),
-    /// No type that the client accepts is the event's, or one that is written here.
-    Nothing,
+    /// The client accepts neither the event's type nor any supported output format.
+    Nothing/*=>NotAcceptable*/,
 }
 
 impl Accept {
-    /// Reads the value of `Accept`, or of an `accept` in a subscription. Types with `q=0` are left out.
+    /// Parses an `Accept` header, or the `accept` of a subscription. Types with `q=0` are dropped.
     ///
     /// # Errors
-    /// The first part that is no media type, or whose `q` is no number from 0 to 1.
+    /// Returns the first entry that is not a media type, or whose `q` is not a number from 0 to 1.
     pub fn parse(text: &str) -> Result<Accept, BadAccept> {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).take(RANGES_MAX);
         let mut ranges: Vec<(u16, String)> = parts.map(range).collect::<Result<_, _>>()?;
         ranges.retain(|(quality, _)| *quality > 0);
-        // Stable: of two that are liked equally, the first.
+        // The sort is stable, so types of equal quality keep their order.
         ranges.sort_by_key(|(quality, _)| std::cmp::Reverse(*quality));
         Ok(Accept(ranges.into_iter().map(|(_, range)| range).collect()))
     }
 
-    /// The first type, without a `*`, into which nothing is converted.
-    pub fn unwritten(&self) -> Option<&str> {
+    /// Returns the first type without a wildcard that is not a supported output format.
+    pub fn unwritten/*=>first_unsupported*/(&self) -> Option<&str> {
         self.0.iter().map(String::as_str).find(|range| !range.ends_with('*') && written(range).is_none())
     }
 
-    /// The best that can be had of data of this content type.
-    pub(super) fn wanted(&self, content_type: &str) -> Wanted<'_> {
+    /// Chooses the most preferred outcome for data of `content_type`.
+    pub(super) fn wanted/*=>negotiate*/(&self, content_type: &str) -> Wanted<'_> {
         if self.0.is_empty() {
             return Wanted::AsItWas;
         }
@@ -64,12 +64,12 @@ impl Accept {
     }
 }
 
-/// The format that is written for those who accept a media type.
-fn written(range: &str) -> Option<Format> {
+/// Returns the output format for a media type. Types with a `+` suffix are never produced.
+fn written/*=>output_format*/(range: &str) -> Option<Format> {
     Format::of(range).filter(|_| !range.contains('+'))
 }
 
-/// A media type, and how much it is liked, in thousandths.
+/// Parses one entry into its quality, in thousandths, and its media type.
 fn range(part: &str) -> Result<(u16, String), BadAccept> {
     let bad = || BadAccept(shown(part));
     let essence = media::essence(part).to_ascii_lowercase();

@@ -1,4 +1,4 @@
-//! CBOR. Read header by header, since ciborium's own values have no limit.
+//! CBOR. It is decoded header by header, because ciborium's own `Value` has no size limit.
 
 use ciborium_ll::{Decoder, Error, Header};
 
@@ -33,7 +33,7 @@ pub(super) fn write(value: &Value, output: &mut Output) -> Result<(), Unconverti
 
 struct Reader<'a> {
     decoder: Decoder<&'a [u8]>,
-    room: ValueBudget,
+    room/*=>budget*/: ValueBudget,
     piece: Vec<u8>,
     /// The strings that can be referenced, inside a string namespace.
     strings: Option<Vec<Value>>,
@@ -143,7 +143,8 @@ impl Reader<'_> {
         Ok(string.clone())
     }
 
-    /// The header of the next of `count` items, or of those before a break.
+    /// Reads the next item's header. Returns `None` after `count` items, or at the break of an indefinite-length
+    /// container.
     fn next(&mut self, read: usize, count: Option<usize>) -> Result<Option<Header>, Unconvertible> {
         if count == Some(read) {
             return Ok(None);

@@ -17,8 +17,8 @@ pub(super) fn is(data: &[u8]) -> bool {
 
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let mut json = serde_json::Deserializer::from_slice(strip_bom(data));
-    let room = ValueBudget::new();
-    let value = Tree { room: &room, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
+    let budget = ValueBudget::new();
+    let value = Tree { room: &budget, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
     json.end().map_err(Unconvertible::new)?;
     match rounded_number(data) {
         Some(number) => Err(Unconvertible(format!("{} does not fit into 64 bits", shown(number)))),

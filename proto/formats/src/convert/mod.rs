@@ -1,7 +1,9 @@
-//! The data of events in the format that a consumer wants. The log keeps what the producer sent; doors convert on the way out.
+//! Converts event data to the format that a consumer requests. The log stores the producer's bytes, and frontends
+//! convert on delivery.
 //!
-//! A door reads what a client accepts once, with [`Accept::parse`], and gives each event's data to [`convert`]. What cannot be
-//! converted comes back as it was, and [`Converted::kept`] says why: tell the client so.
+//! A frontend parses the client's preferences once with [`Accept::parse`], and passes each event's data to [`convert`].
+//! Data that cannot be converted is returned unchanged with a reason in [`Converted::unconverted_reason`], which the
+//! frontend should report to the client.
 
 mod accept;
 mod cbor;
@@ -24,14 +26,15 @@ pub use accept::{Accept, BadAccept};
 use self::accept::Wanted;
 use crate::{media, shown};
 
-/// The largest result of a conversion. Data that would become larger stays as it was.
+/// Maximum size of a conversion's result. Data that would exceed it is not converted.
 pub const CONVERTED_BYTES_MAX: usize = 16 << 20;
-/// Numbers, strings, lists and the like in one event's data.
+/// Maximum number of values (numbers, strings, lists and so on) in one event's data.
 pub const VALUES_MAX: usize = 1 << 18;
-/// Lists and maps within each other.
+/// Maximum nesting depth of lists and maps.
 pub const DEPTH_MAX: usize = 100;
-/// Characters of the reason why data is kept. It travels as a header, and parsers quote what they cannot read.
-const WHY_CHARACTERS_MAX: usize = 300;
+/// Maximum length of the reason for a failed conversion. It is sent in a header, and parser errors can quote long
+/// input.
+const WHY_CHARACTERS_MAX/*=>REASON_CHARACTERS_MAX*/: usize = 300;
 
 /// The formats that are converted into each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +43,12 @@ pub enum Format {
     MessagePack,
     Cbor,
     Xml,
-    /// Known only with the descriptor of its message. Goes by way of the JSON that the protobuf specification defines.
+    /// Requires the message's descriptor. Converted through protobuf's canonical JSON mapping.
     Protobuf,
 }
 
 impl Format {
-    /// The format of a media type without parameters. Types like `application/atom+xml` count as what they are written in.
+    /// Returns the format of a media type without parameters. A suffix counts, so `application/atom+xml` is XML.
     fn of(essence: &str) -> Option<Format> {
         let essence = essence.to_ascii_lowercase();
         let (_, subtype) = essence.split_once('/')?;
@@ -60,14 +63,14 @@ impl Format {
     }
 }
 
-/// What a consumer gets.
+/// The result of [`convert`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Converted {
     pub data: Bytes,
-    /// What `data` is now; empty if nobody ever said.
+    /// The content type of `data`, or empty if it is unspecified.
     pub content_type: String,
-    /// Why the data is not in the format that was asked for, but as it was: one line. `None`: all is well.
-    pub kept: Option<String>,
+    /// If the data could not be converted and is unchanged, a one-line reason.
+    pub kept/*=>unconverted_reason*/: Option<String>,
 }
 
 /// Why data cannot be converted.
@@ -81,10 +84,10 @@ impl Unconvertible {
     }
 }
 
-/// The data of an event for a consumer that accepts `accept`.
+/// Converts an event's data to the best format in `accept`.
 ///
-/// `content_type`: the event's `datacontenttype`. Data without one counts as JSON if it is JSON.
-/// `message`: what protobuf data is, if a schema says so.
+/// `content_type` is the event's `datacontenttype`. If it is empty, data that parses as JSON is treated as JSON.
+/// `message` is the protobuf message type, if the topic's schema specifies one.
 pub fn convert(data: &Bytes, content_type: &str, accept: &Accept, message: Option<&MessageDescriptor>) -> Converted {
     let known = if content_type.is_empty() && json::is(data) { "application/json" } else { content_type };
     let (converted, kept) = match accept.wanted(known) {
@@ -103,8 +106,8 @@ pub fn convert(data: &Bytes, content_type: &str, accept: &Accept, message: Optio
     Converted { data, content_type, kept: kept.as_deref().map(cut) }
 }
 
-/// The beginning of a reason, on one line.
-fn cut(why: &str) -> String {
+/// Truncates a reason and puts it on one line.
+fn cut/*=>truncate_reason*/(why: &str) -> String {
     let begun = why.chars().take(WHY_CHARACTERS_MAX).map(|it| if it.is_control() { ' ' } else { it });
     begun.chain(why.chars().nth(WHY_CHARACTERS_MAX).map(|_| '…')).collect()
 }
@@ -144,7 +147,7 @@ fn into(
     Ok(output.0.into())
 }
 
-/// Memory for what is written, up to [`CONVERTED_BYTES_MAX`].
+/// An output buffer that fails beyond [`CONVERTED_BYTES_MAX`].
 struct Output(Vec<u8>);
 
 impl io::Write for Output {

@@ -7,14 +7,14 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage, Value};
 
 use super::{Output, Unconvertible};
 
-/// The largest message. In memory its fields take up to a hundred times the bytes that they have on the wire.
+/// Maximum size of a message. Decoded fields take up to 100 times their encoded size.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 fn known(message: Option<&MessageDescriptor>) -> Result<MessageDescriptor, Unconvertible> {
     message.cloned().ok_or_else(|| Unconvertible::new("no schema specifies its protobuf message type"))
 }
 
-/// JSON of a message.
+/// Converts an encoded message to JSON.
 pub(super) fn read(data: &[u8], message: Option<&MessageDescriptor>) -> Result<Vec<u8>, Unconvertible> {
     let message = known(message)?;
     if data.len() > MESSAGE_BYTES_MAX {
@@ -48,7 +48,7 @@ fn check_known(message: &DynamicMessage, reserved: &mut BTreeSet<(String, u32)>)
     Ok(())
 }
 
-/// The message that JSON says.
+/// Converts JSON to an encoded message.
 pub(super) fn write(json: &[u8], message: Option<&MessageDescriptor>) -> Result<Vec<u8>, Unconvertible> {
     let message = known(message)?;
     if json.len() > MESSAGE_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Data in each format, and back.
+//! Round trips and errors in each format.
 
 use proptest::prelude::*;
 use prost_reflect::DescriptorPool;
@@ -12,7 +12,7 @@ fn accept(text: &str) -> Accept {
     Accept::parse(text).expect(text)
 }
 
-/// Converts, or says why not.
+/// Returns the converted data, or the reason for the failure.
 fn to(content_type: &str, data: impl AsRef<[u8]>, wanted: &str) -> Result<Vec<u8>, String> {
     let converted = convert(&Bytes::copy_from_slice(data.as_ref()), content_type, &accept(wanted), None);
     match converted.kept {
@@ -29,7 +29,7 @@ fn text(result: Result<Vec<u8>, String>) -> String {
 }
 
 #[test]
-fn the_best_of_what_is_accepted_decides() {
+fn negotiates_the_most_preferred_type() {
     let xml = "application/xml";
     let table = [
         ("", "application/json", Wanted::AsItWas),
@@ -78,7 +78,7 @@ fn an_event_reads_the_same_in_each_format() {
 }
 
 #[test]
-fn xml_of_others_becomes_a_map() {
+fn foreign_xml_becomes_a_map() {
     let order = "<?xml version=\"1.0\"?>\n<!-- an order -->
         <order id=\"7\">\n <item>tea</item>\n <item><![CDATA[m<lk]]>&#33;</item>\n <price currency=\"EUR\">2.50</price>\n <empty/>\n</order>\n";
     let json =
@@ -87,7 +87,7 @@ fn xml_of_others_becomes_a_map() {
 }
 
 #[test]
-fn what_binary_formats_know_alone_has_its_place_in_text() {
+fn bytes_and_integer_keys_convert_to_text_formats() {
     // {1: bytes, "at": tag 1 (seconds since 1970) of 5}
     let cbor = b"\xa2\x01\x42\xff\x00\x62at\xc1\x05";
     assert_eq!(text(to("application/cbor", cbor, "application/json")), r#"{"1":"/wA=","at":5}"#);
@@ -96,7 +96,7 @@ fn what_binary_formats_know_alone_has_its_place_in_text() {
 }
 
 #[test]
-fn what_cannot_be_converted_says_why_and_stays() {
+fn unconvertible_data_is_unchanged_and_has_a_reason() {
     let deep = format!("{}{}", "[".repeat(102), "]".repeat(102));
     let many = format!("[{}0]", "0,".repeat(VALUES_MAX));
     let bomb = "<!DOCTYPE a [<!ENTITY b \"ha\"><!ENTITY c \"&b;&b;\">]><a>&c;</a>";
@@ -161,13 +161,13 @@ fn what_cannot_be_converted_says_why_and_stays() {
     }
     let xml = format!("<a{attributes}/>");
     assert!(text(to("application/xml", xml, "application/json")).contains("more than 256 attributes"));
-    let html = to("application/json", "1", "text/html").expect_err("nobody writes HTML here");
+    let html = to("application/json", "1", "text/html").expect_err("HTML is not an output format");
     assert_eq!(html, "it is application/json, which cannot be converted to an accepted type");
 }
 
 #[test]
-fn protobuf_goes_by_its_json() {
-    let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("they are whole");
+fn protobuf_converts_through_canonical_json() {
+    let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("the descriptors are valid");
     let message = pool.get_message_by_name("weft.v1.Event").expect("there are events");
     let event = weft_proto::v1::Event { key: "k".into(), time_ms: 5, ..Default::default() };
     let data = Bytes::from(prost::Message::encode_to_vec(&event));
@@ -177,7 +177,7 @@ fn protobuf_goes_by_its_json() {
     assert_eq!((back.data, back.content_type.as_str()), (data, "application/protobuf"));
 }
 
-/// What every format can say: maps have names, each once.
+/// Values that every format can represent. Map keys are unique strings.
 fn any_value() -> impl Strategy<Value = Value> {
     let number = any::<f64>().prop_filter("JSON has no others", |number| number.is_finite());
     let plain = prop_oneof![
@@ -199,9 +199,9 @@ fn any_value() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn every_value_comes_back_from_every_format(value in any_value()) {
+    fn values_round_trip_through_every_format(value in any_value()) {
         let mut json = Output(Vec::new());
-        json::write(&value, &mut json).expect("JSON says it all");
+        json::write(&value, &mut json).expect("JSON can represent the value");
         prop_assert_eq!(json::read(&json.0), Ok(value));
         let formats = ["application/json", "application/msgpack", "application/cbor", "application/xml"];
         for from in formats {
@@ -214,7 +214,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_come_back_from_binary_formats_and_xml(bytes in prop::collection::vec(any::<u8>(), 0..9)) {
+    fn bytes_round_trip_through_binary_formats_and_xml(bytes in prop::collection::vec(any::<u8>(), 0..9)) {
         let value = Value::List(vec![Value::Bytes(bytes)]);
         let mut cbor = Output(Vec::new());
         cbor::write(&value, &mut cbor).expect("CBOR has bytes");
@@ -249,7 +249,7 @@ fn a_reason_is_short_whatever_a_parser_quotes() {
 }
 
 #[test]
-fn types_into_which_nothing_is_converted_are_found() {
+fn finds_unsupported_output_types() {
     for (text, unwritten) in [
         ("", None),
         ("application/cbor, text/xml, image/*, */*", None),

@@ -1,4 +1,4 @@
-//! What all formats can say: one event's data between two of them.
+//! The intermediate representation of event data during a conversion.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -14,14 +14,14 @@ use super::{DEPTH_MAX, Unconvertible, VALUES_MAX};
 pub(super) enum Value {
     Null,
     Bool(bool),
-    /// Below 0, or it would be `Unsigned`.
+    /// Always negative. Other integers are `Unsigned`.
     Signed(i64),
     Unsigned(u64),
     Float(f64),
     Text(String),
     Bytes(Vec<u8>),
     List(Vec<Value>),
-    /// As it was written: in its order, and with any kind of key.
+    /// Members keep their order, and keys can have any type.
     Map(Vec<(Value, Value)>),
 }
 
@@ -52,7 +52,7 @@ impl Value {
     }
 }
 
-/// A key as formats have it that know only names.
+/// Converts a key to a string, for formats that have only string keys.
 pub(super) fn name(key: &Value) -> Result<Cow<'_, str>, Unconvertible> {
     match key {
         Value::Text(text) => Ok(text.into()),
@@ -63,7 +63,7 @@ pub(super) fn name(key: &Value) -> Result<Cow<'_, str>, Unconvertible> {
     }
 }
 
-/// What binary formats write.
+/// The serialization for binary formats.
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -84,7 +84,7 @@ impl Serialize for Value {
     }
 }
 
-/// What may still be read: no format can have more made of it than its bytes are worth.
+/// Limits the number of values and their nesting, so that a small input cannot expand to a large tree.
 pub(super) struct ValueBudget(Cell<usize>);
 
 impl ValueBudget {
@@ -92,7 +92,7 @@ impl ValueBudget {
         ValueBudget(Cell::new(VALUES_MAX))
     }
 
-    /// Takes one value, `depth` lists and maps deep.
+    /// Accounts for one value at nesting level `depth`.
     pub(super) fn take(&self, depth: usize) -> Result<(), Unconvertible> {
         if depth > DEPTH_MAX {
             return Err(Unconvertible(format!("lists and maps are nested more than {DEPTH_MAX} deep")));
@@ -103,10 +103,10 @@ impl ValueBudget {
     }
 }
 
-/// Reads a value from any deserializer that knows what comes.
+/// Deserializes a `Value` from any self-describing format, within a budget.
 #[derive(Clone, Copy)]
-pub(super) struct Tree<'a> {
-    pub(super) room: &'a ValueBudget,
+pub(super) struct Tree/*=>ValueSeed*/<'a> {
+    pub(super) room/*=>budget*/: &'a ValueBudget,
     pub(super) depth: usize,
 }
 

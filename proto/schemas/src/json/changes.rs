@@ -1,9 +1,10 @@
-//! Whether one version of a JSON Schema may come after another: each is a set of values, and one must hold the other.
+//! Compatibility of JSON Schema versions. Each version is a set of values, and the reader's set must contain the
+//! writer's.
 
 mod example;
 mod expansion;
 mod structure;
-mod words;
+mod words/*=>describe*/;
 
 use jsonschema::canonical::{self, CanonicalSchema, CanonicalizationError, Containment, PreparedDocument};
 use serde_json::Value;
@@ -13,12 +14,12 @@ use super::shape::SchemaGraph;
 use super::{Json, patterns};
 use crate::{Compatibility, Fault, at, fault, shown};
 
-/// Places that are looked at for the one where two versions differ.
-const PLACES_MAX: usize = 50;
+/// Maximum number of subschemas that are compared to locate a difference.
+const PLACES_MAX/*=>LOCATIONS_MAX*/: usize = 50;
 /// The difference of two versions only improves the error message, and costs far more than comparing them.
 const SUBTRACTION_COST_MAX: u64 = ALTERNATIVES_MAX / 20;
 
-/// Whether `new` may come after `old`.
+/// Checks that `new` is a compatible successor of `old`.
 pub(super) fn check(new: &Json, old: &Json, rule: Compatibility) -> Result<(), Fault> {
     if new.source == old.source {
         return Ok(());
@@ -72,8 +73,8 @@ fn unjudged(error: &CanonicalizationError) -> String {
     format!("cannot determine whether the versions are compatible: {}", shown(&error.to_string()))
 }
 
-/// The versions of who writes data and of who reads it.
-struct Pair<'a> {
+/// The reader's and the writer's version of a schema.
+struct Pair/*=>VersionPair*/<'a> {
     reader: &'a Version<'a>,
     writer: &'a Version<'a>,
     reader_is_new: bool,
@@ -81,28 +82,28 @@ struct Pair<'a> {
     subtracts: bool,
 }
 
-/// How the versions differ at one place.
+/// How the versions differ at one location.
 enum Difference {
-    /// What the writer's schema takes and the reader's does not, if the library can say it.
+    /// The values that only the writer's schema accepts, if they could be computed.
     LeftOver(Option<Value>),
-    Unjudged(String),
+    Unjudged/*=>Undetermined*/(String),
 }
 
 impl Pair<'_> {
-    /// Whether all that fits the writer's schema fits the reader's.
+    /// Checks that the reader's schema accepts every value that the writer's accepts.
     fn check(&self) -> Result<(), Fault> {
         let Err(mut difference) = self.compare("") else { return Ok(()) };
         let mut path = String::new();
-        let mut places = PLACES_MAX;
-        // The innermost place that differs says most.
-        while let Some(inner) = self.inside(&path, &mut places) {
+        let mut remaining = PLACES_MAX;
+        // The innermost difference gives the most specific error.
+        while let Some(inner) = self.inside(&path, &mut remaining) {
             (path, difference) = inner;
         }
         let sources = self.reader.source.pointer(&path).zip(self.writer.source.pointer(&path));
         let left = if let Difference::LeftOver(left) = &difference { left.as_ref() } else { None };
         let example = sources.and_then(|(reader, writer)| example::between(reader, writer, left));
         let example = example.map(|data| format!("; {} is rejected, for example", shown(&data.to_string())));
-        // The library cannot judge all that an example proves.
+        // An example can prove an incompatibility that the library could not determine.
         if let (Difference::Unjudged(why), None) = (&difference, &example) {
             return Err(at(path, why));
         }
@@ -116,7 +117,7 @@ impl Pair<'_> {
         Err(at(path, what.to_owned() + &more.unwrap_or_default()))
     }
 
-    /// Compares what both versions have at a pointer.
+    /// Compares the subschemas at a JSON pointer.
     fn compare(&self, pointer: &str) -> Result<(), Difference> {
         let at = |version: &Version<'_>| version.prepared.canonicalize_at(pointer);
         let unjudged = |error| Difference::Unjudged(unjudged(&error));
@@ -131,8 +132,8 @@ impl Pair<'_> {
         }
     }
 
-    /// The first part of what is at `path` in which the versions differ, and how.
-    fn inside(&self, path: &str, places: &mut usize) -> Option<(String, Difference)> {
+    /// Returns the path and the difference of the first child of `path` in which the versions differ.
+    fn inside(&self, path: &str, remaining: &mut usize) -> Option<(String, Difference)> {
         let reader = self.reader.source.pointer(path)?;
         let writer = self.writer.source.pointer(path)?;
         let names = reader.get("properties").and_then(Value::as_object).into_iter().flat_map(|all| all.keys());
@@ -141,7 +142,7 @@ impl Pair<'_> {
             if reader.pointer(&step).is_none() || writer.pointer(&step).is_none() {
                 continue;
             }
-            *places = places.checked_sub(1)?;
+            *remaining = remaining.checked_sub(1)?;
             let inner = format!("{path}{step}");
             if let Err(difference) = self.compare(&inner) {
                 return Some((inner, difference));

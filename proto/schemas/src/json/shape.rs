@@ -1,5 +1,7 @@
-//! How much of a schema looks at one and the same value. The steps of an event count what is read of its data; this bounds what a
-//! schema does between two such steps, and how deep it calls itself.
+//! Measures how many subschemas apply to a single value, and how deeply they nest.
+//!
+//! Step counting covers only reads of event data. These limits bound the validator's work and recursion between two
+//! reads.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +10,12 @@ use serde_json::{Map, Value};
 
 use crate::{Fault, fault, shown};
 
-/// Subschemas that may look at one value, each as often as a reference or a combination leads to it.
+/// Maximum number of subschemas that apply to one value. A subschema counts once for each path that leads to it.
 pub(super) const SUBSCHEMAS_MAX: u32 = 2_000;
-/// How deep such subschemas may stand in each other.
+/// Maximum nesting of the subschemas that apply to one value.
 pub(super) const LEVELS_MAX: u32 = 64;
 
-/// The subschemas that look at one value.
+/// The number and nesting depth of the subschemas that apply to one value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shape {
     pub(super) subschemas: u32,
@@ -86,10 +88,10 @@ struct Part<'a> {
     draft: Draft,
 }
 
-/// Parts are known by their addresses: a reference leads to the same one again.
+/// A traversal of a schema. Subschemas are identified by address, so each one is measured only once.
 #[derive(Default)]
 struct Walk<'a> {
-    /// None while a part is looked at.
+    /// `None` while a subschema is being visited, which detects cycles.
     seen: BTreeMap<*const Value, Option<Shape>>,
     todo: Vec<Part<'a>>,
     targets: BTreeMap<*const Value, *const Value>,

@@ -1,5 +1,6 @@
-//! Data that counts how often a validator looks at it, and shows nothing more once that was too often. The library has no bound of
-//! its own: a small event can take it hours where a schema refers back to itself in several ways.
+//! Wraps event data so that each access by the validator costs steps, and the data appears empty once they are used up.
+//!
+//! `jsonschema` has no limit of its own. With a schema that recurses in several ways, a small event could take hours.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -64,12 +65,12 @@ impl<'a> Steps<'a> {
         self.take(self.value + name.len() as u64 / 8)
     }
 
-    /// Whether all were taken. What a validator has said since means nothing.
+    /// Returns whether the budget is exhausted. If so, the validator's result is meaningless.
     pub(super) fn are_used_up(&self) -> bool {
         self.left.get() == 0
     }
 
-    /// Takes some steps; false if there are none.
+    /// Deducts steps. Returns `false` if the budget is exhausted.
     pub(super) fn take(&self, steps: u64) -> bool {
         self.left.set(self.left.get().saturating_sub(steps));
         !self.are_used_up()
@@ -79,7 +80,7 @@ impl<'a> Steps<'a> {
 /// The representation of data as [`Node`]s.
 pub(super) struct Counted;
 
-/// A value of an event, and the steps of its check.
+/// A value in an event, with the step budget of its validation.
 #[derive(Clone, Copy)]
 pub(super) struct Node<'a> {
     value: &'a Value,
@@ -100,8 +101,8 @@ impl<'a> Node<'a> {
         self.steps
     }
 
-    /// The value for `steps`.
-    fn seen(&self, steps: u64) -> Option<&'a Value> {
+    /// Charges `steps`, and returns the value unless the budget is exhausted.
+    fn seen/*=>charge*/(&self, steps: u64) -> Option<&'a Value> {
         self.steps.take(steps).then_some(self.value)
     }
 }
@@ -118,7 +119,7 @@ impl Json for Counted {
         key.to_owned()
     }
 
-    /// Names of members do not come here but to [`Members::try_for_each_name_node`], which has the steps of the event.
+    /// Member names go through [`Members::try_for_each_name_node`] instead, which charges the event's budget.
     fn with_string_node<T>((): &mut (), string: &str, f: impl FnOnce(Node<'_>) -> T) -> T {
         f(Node { value: &Value::String(string.to_owned()), steps: &Steps::new(super::STEPS_MIN, 1, 0) })
     }
@@ -257,7 +258,7 @@ impl<'a> json::Array<'a, Counted> for Items<'a> {
         ItemsIter { items: self.items.iter(), steps: self.steps }
     }
 
-    /// All that is in the items is read, however deep.
+    /// The uniqueness check reads every item completely.
     fn is_unique(&self) -> bool {
         self.steps.take(self.items.iter().map(size).sum()) && json::unique::is_unique(self.items)
     }

@@ -1,4 +1,4 @@
-//! No event and no schema takes long, whatever they are made of.
+//! Validation time is bounded for every schema and event.
 
 use proptest::prelude::*;
 
@@ -15,7 +15,7 @@ fn nested(levels: usize) -> String {
 }
 
 #[test]
-fn what_refers_back_to_itself_in_several_ways_is_checked_in_few_steps() {
+fn multiply_recursive_schemas_validate_in_bounded_steps() {
     let x = json!({"x": {"$ref": "#/$defs/a"}});
     let both = |kind: &str| {
         of_definitions(json!({"a": {kind: [
@@ -30,7 +30,7 @@ fn what_refers_back_to_itself_in_several_ways_is_checked_in_few_steps() {
         }
         assert!(told(schema.check("", nested(3).as_bytes())).len() > 20);
     }
-    // Each level is looked at twice for what is left over, and each of these again.
+    // `unevaluatedProperties` evaluates each level twice, which is exponential in the depth.
     let unevaluated = of_definitions(json!({"a": {
         "anyOf": [{"properties": x}, {"patternProperties": {"x": {"$ref": "#/$defs/a"}}}], "unevaluatedProperties": false
     }}));
@@ -38,7 +38,7 @@ fn what_refers_back_to_itself_in_several_ways_is_checked_in_few_steps() {
 }
 
 #[test]
-fn the_steps_of_an_event_have_a_limit_with_a_name() {
+fn step_and_depth_errors_name_their_limit() {
     let alternatives: Vec<_> = (0..900).map(|n| json!({"not": {"const": n}})).collect();
     let schema = of_json(&json!({"items": {"allOf": alternatives}}));
     assert_eq!(schema.check("", b"[1000, 1001]"), Ok(()));
@@ -64,7 +64,7 @@ fn parsing_a_regex_in_an_event_counts_as_steps() {
 }
 
 #[test]
-fn schemas_that_could_take_long_are_refused() {
+fn rejects_expensive_schemas() {
     let refused = |schema: Value, part: &str| {
         let fault = Schema::json(schema.to_string().as_bytes(), Origin::New).expect_err("it is refused").to_string();
         assert!(fault.contains(part), "{fault}");
@@ -152,7 +152,7 @@ fn hostile() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// Counting changes no verdict, and deep data ends, too.
+    /// Step counting does not change results, and validation of deep data terminates.
     #[test]
     fn hostile_schemas_are_refused_or_checked_in_few_steps(source in hostile()) {
         if let Ok(schema) = Schema::json(source.to_string().as_bytes(), Origin::New) {

@@ -1,9 +1,9 @@
-//! What people are told of versions that are not compatible.
+//! Error messages for incompatible versions, and data without a content type.
 
 use super::*;
 
 #[test]
-fn a_change_is_told_in_words_and_with_an_example() {
+fn incompatibility_is_described_with_an_example() {
     let object = |name: &str, of: Value| json!({"type": "object", "properties": {"a": {"type": "string"}, name: of}});
     let with = |mut schema: Value, keyword: &str, value: Value| {
         schema[keyword] = value;
@@ -12,7 +12,7 @@ fn a_change_is_told_in_words_and_with_an_example() {
     let text = json!({"type": "string"});
     let number = json!({"type": "integer"});
     let note = object("note", text.clone());
-    // Old, new, and what is said of it with `backward`.
+    // The old version, the new version, and the expected error under `Backward`.
     let cases = [
         (
             note.clone(),
@@ -47,7 +47,7 @@ fn a_change_is_told_in_words_and_with_an_example() {
 }
 
 #[test]
-fn a_publisher_learns_how_its_data_was_read() {
+fn error_for_untyped_data_names_the_assumed_format() {
     let schema = order("int64 total = 1;");
     let fault = told(schema.check("", br#"{"total": 1}"#));
     assert!(
@@ -58,12 +58,12 @@ fn a_publisher_learns_how_its_data_was_read() {
 }
 
 #[test]
-fn a_schema_says_what_data_without_a_content_type_is() {
+fn infers_the_content_type_of_untyped_data() {
     let message = order("int64 total = 1;");
     let json = of_json(&json!({"type": "object"}));
     assert_eq!(message.content_type_of(&[8, 5]), Some("application/protobuf"));
     assert_eq!(json.content_type_of(br#"{"total": 1}"#), Some("application/json"));
-    // What was published before there was a schema.
+    // Data that predates the schema.
     assert_eq!((message.content_type_of(b"tea"), json.content_type_of(b"tea")), (None, None));
     assert_eq!(message.message().map(|message| message.full_name()), Some("shop.Order"));
 }

@@ -1,4 +1,4 @@
-//! Structs of Thrift: what fits them, and how they may change.
+//! Validation and compatibility of Thrift structs.
 
 use weft_thrift_wire::{Protocol, Tree};
 
@@ -8,7 +8,7 @@ fn field(key: i16, name: &str, id: &str, required: &str) -> Value {
     json!({"key": key, "name": name, "typeId": id, "required": required})
 }
 
-/// A field whose type is another struct, or has one in it.
+/// Adds the type details that a struct or container field needs.
 fn of(mut field: Value, inner: Value) -> Value {
     field["type"] = inner;
     field
@@ -53,15 +53,15 @@ fn structs_are_read_in_both_protocols_and_as_json() {
         let data = good.write(protocol);
         assert_eq!((schema.check("", &data), schema.check(media_type, &data)), (Ok(()), Ok(())));
         assert_eq!(schema.content_type_of(&data), Some(media_type));
-        let told = |fields: Vec<(i16, Tree)>| told(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
-        assert_eq!(told(Vec::new()), "it lacks total, which Order requires");
-        assert_eq!(told(vec![(1, Tree::I32(5))]), "total: it is not a valid i64");
-        assert_eq!(told(vec![(1, Tree::I64(5)), (9, text())]), "Order has no field of id 9");
-        assert_eq!(told(vec![items(vec![item(text()), item(Tree::I8(1))])]), "items[1].name: it is not a valid string");
+        let error_for = |fields: Vec<(i16, Tree)>| error_text(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
+        assert_eq!(error_for(Vec::new()), "it lacks total, which Order requires");
+        assert_eq!(error_for(vec![(1, Tree::I32(5))]), "total: it is not a valid i64");
+        assert_eq!(error_for(vec![(1, Tree::I64(5)), (9, text())]), "Order has no field of id 9");
+        assert_eq!(error_for(vec![items(vec![item(text()), item(Tree::I8(1))])]), "items[1].name: it is not a valid string");
         let no_text = item(Tree::Bytes(vec![0xff].into()));
-        assert_eq!(told(vec![items(vec![no_text])]), "items[0].name: it is not UTF-8 text");
+        assert_eq!(error_for(vec![items(vec![no_text])]), "items[0].name: it is not UTF-8 text");
         let both = Tree::Struct(vec![(1, Tree::I64(1)), (2, Tree::I32(1))]);
-        assert!(told(vec![(4, both)]).starts_with("paid: Amount is a union"));
+        assert!(error_for(vec![(4, both)]).starts_with("paid: Amount is a union"));
         assert!(schema.check(media_type, &[&data[..], b"more"].concat()).is_err(), "it is all of the data");
     }
     let json = |json: Value| schema.check("application/json", json.to_string().as_bytes());
@@ -76,7 +76,7 @@ fn structs_are_read_in_both_protocols_and_as_json() {
 }
 
 #[test]
-fn what_describes_no_struct_is_refused() {
+fn rejects_invalid_descriptions() {
     let refused =
         |description: &Value, name: &str| told(Schema::thrift(description.to_string().as_bytes(), name).map(drop));
     assert!(refused(&json!({"a": 1}), "Order").contains("thrift --gen json:merge"));
@@ -92,7 +92,7 @@ fn structs_change_by_the_rules_of_the_wire() {
     let b = |required: &str| field(2, "b", "string", required);
     let itself = |id: &str| of(field(3, "next", id, "optional"), json!({"typeId": id, "class": "Order"}));
     let both = (true, true);
-    // Old, new, whether the new one reads the old, and the old one the new; what is said if not.
+    // The old fields, the new fields, (backward, forward) compatibility, and the expected error.
     let cases = [
         (vec![a()], vec![a(), b("optional")], both, ""),
         (vec![a(), itself("struct")], vec![a(), itself("struct"), b("req_out")], both, ""),

@@ -1,11 +1,11 @@
-//! The rules by which a Thrift struct may change: those of the wire, and, since events may be JSON, of names.
+//! Compatibility rules for Thrift structs. Field names matter as well as the wire format, because events may be JSON.
 
 use std::collections::BTreeSet;
 
 use super::description::{Description, Field, Struct, Type};
 use crate::{ComparisonBudget, Compatibility, Fault, at, joined, shown};
 
-/// Whether a struct may come after another one, each with what it is described in.
+/// Checks that the struct `new` is a compatible successor of `old`. Each is a description and a struct name.
 pub(super) fn check(new: (&Description, &str), old: (&Description, &str), rule: Compatibility) -> Result<(), Fault> {
     let first = Pair { new: new.1.to_owned(), old: old.1.to_owned(), path: String::new() };
     let mut changes = Changes { rule, seen: BTreeSet::new(), waiting: vec![first] };
@@ -77,7 +77,8 @@ impl Changes {
         Ok(())
     }
 
-    /// Whether two types are the same on the wire. Of structs that is seen later, whatever their names.
+    /// Returns whether two types have the same wire format. Structs match whatever their names, and are queued for
+    /// comparison.
     fn same(&mut self, new: &Type, old: &Type, path: &str) -> bool {
         match (new, old) {
             (Type::Struct(new), Type::Struct(old)) => {

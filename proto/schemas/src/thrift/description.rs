@@ -1,4 +1,4 @@
-//! What an IDL says of structs, as `thrift --gen json:merge` writes it. So nobody reads an IDL here.
+//! Reads struct definitions from the output of `thrift --gen json:merge`, so that validation needs no IDL parser.
 //!
 //! Source: <https://github.com/apache/thrift/blob/master/compiler/cpp/src/thrift/generate/t_json_generator.cc>.
 
@@ -18,7 +18,8 @@ pub(super) struct Struct {
     pub(super) is_union: bool,
     /// By id.
     pub(super) fields: BTreeMap<i16, Field>,
-    /// The ids of those that must be there: data of many small structs is not to look at all fields for each.
+    /// The IDs of the required fields, precomputed so that validating many small structs does not scan every field each
+    /// time.
     pub(super) required: Vec<i16>,
     ids: BTreeMap<String, i16>,
 }
@@ -30,7 +31,7 @@ pub(super) struct Field {
     pub(super) is_required: bool,
 }
 
-/// Enums are `I32`: that is all that is written of them.
+/// A field type. Enums are `I32`, as on the wire.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Type {
     Bool,
@@ -55,7 +56,7 @@ struct Program {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Written {
+struct Written/*=>RawStruct*/ {
     name: String,
     #[serde(default)]
     is_union: bool,
@@ -64,7 +65,7 @@ struct Written {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct WrittenField {
+struct WrittenField/*=>RawField*/ {
     key: i16,
     name: String,
     type_id: String,
@@ -74,7 +75,7 @@ struct WrittenField {
     required: String,
 }
 
-/// What the id of a type leaves open.
+/// The details that a type ID omits: a struct's name, or a container's element types.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Inner {
@@ -88,18 +89,18 @@ struct Inner {
 }
 
 impl Description {
-    /// Reads it, and sees that all structs are there.
+    /// Parses a description, and checks that every referenced struct is defined.
     pub(super) fn read(text: &[u8]) -> Result<Description, Fault> {
-        let program: Program = serde_json::from_slice(text).map_err(|wrong| {
-            let wrong = shown(&wrong.to_string());
-            fault(format!("not the output of `thrift --gen json:merge`: {wrong}"))
+        let program: Program = serde_json::from_slice(text).map_err(|error| {
+            let error = shown(&error.to_string());
+            fault(format!("not the output of `thrift --gen json:merge`: {error}"))
         })?;
         let mut structs = BTreeMap::new();
         for Written { name, is_union, fields } in program.structs {
             let mut known = BTreeMap::new();
             for WrittenField { key, name: field, type_id, inner, required } in fields {
                 let of = Type::read(&type_id, inner.as_ref())
-                    .map_err(|wrong| at(format!("{}.{}", shown(&name), shown(&field)), wrong))?;
+                    .map_err(|error| at(format!("{}.{}", shown(&name), shown(&field)), error))?;
                 known.insert(key, Field { name: field, of, is_required: required == "required" });
             }
             structs.insert(name, Struct::new(is_union, known));
@@ -108,9 +109,9 @@ impl Description {
         for (name, of) in &description.0 {
             let is_open = |field: &&Field| field.of.structs().any(|inner| description.find(inner).is_none());
             if let Some(field) = of.fields.values().find(is_open) {
-                let place = format!("{}.{}", shown(name), shown(&field.name));
+                let path = format!("{}.{}", shown(name), shown(&field.name));
                 return Err(at(
-                    place,
+                    path,
                     format!("{} is not described: generate the description with its includes", field.of),
                 ));
             }
@@ -164,7 +165,7 @@ impl Type {
         })
     }
 
-    /// The structs that it names.
+    /// Returns the names of the structs that this type refers to.
     pub(super) fn structs(&self) -> Box<dyn Iterator<Item = &str> + '_> {
         match self {
             Type::Struct(name) => Box::new(std::iter::once(name.as_str())),
@@ -176,7 +177,7 @@ impl Type {
 }
 
 impl fmt::Display for Type {
-    /// As an IDL has it.
+    /// Formats the type in IDL syntax.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self {
             Type::Bool => "bool",

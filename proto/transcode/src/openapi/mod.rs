@@ -14,8 +14,8 @@ use crate::api::{Api, Body, Operation};
 use crate::comments::{comment, of_service};
 use crate::request::is_parameter;
 
-/// The document. `rest` is one of its own, with what the table does not have: `info`, other paths, and the response
-/// `Problem`, which all operations refer to. What is in both is the table's.
+/// Builds the document and merges it into `rest`. `rest` supplies `info`, any other paths, and the response `Problem`
+/// that all operations refer to. On a conflict, the generated value wins.
 pub fn document(api: &Api, rest: Value) -> Value {
     let mut schemas = Schemas::default();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
@@ -37,7 +37,7 @@ pub fn document(api: &Api, rest: Value) -> Value {
     merge(rest, table)
 }
 
-/// Both, one level after the other. Lists follow each other.
+/// Merges objects recursively and concatenates arrays. Otherwise `other` wins.
 fn merge(one: Value, other: Value) -> Value {
     match (one, other) {
         (Value::Object(mut one), Value::Object(other)) => {
@@ -81,26 +81,26 @@ fn describe(operation: &Operation, schemas: &mut Schemas) -> Value {
     described
 }
 
-/// Whether the path says what a field holds.
+/// Returns whether the route's path or its constant sets a field.
 fn is_in_path(operation: &Operation, field: &FieldDescriptor) -> bool {
     let fixed = operation.route.fixed.map(|(name, _)| name);
     operation.template.fields().chain(fixed).any(|name| name == field.name())
 }
 
-/// Those of the path, and the fields that neither it nor the body has.
+/// Describes the path parameters, and the query parameters for fields that are in neither the path nor the body.
 fn parameters(operation: &Operation, schemas: &mut Schemas) -> Vec<Value> {
     let input = operation.rpc.input();
     let of_path = operation.template.fields().filter_map(|name| input.get_field_by_name(name));
     let of_query = input
         .fields()
         .filter(|field| operation.route.body != Body::Message && is_parameter(field) && !is_in_path(operation, field));
-    let mut parameter = |field: FieldDescriptor, place: &str, name: &str| {
-        let required = place == "path";
+    let mut parameter = |field: FieldDescriptor, location: &str, name: &str| {
+        let required = location == "path";
         let text = comment(&input.parent_file(), field.path());
         let schema = schemas.field(&field);
-        json!({ "name": name, "in": place, "required": required, "description": text, "schema": schema })
+        json!({ "name": name, "in": location, "required": required, "description": text, "schema": schema })
     };
-    // A path's parameter has the name that stands in its braces.
+    // A path parameter's name must match the template, so it is not converted to camel case.
     let mut all: Vec<Value> = of_path.map(|field| parameter(field.clone(), "path", field.name())).collect();
     all.extend(of_query.map(|field| parameter(field.clone(), "query", field.json_name())));
     all

@@ -17,7 +17,7 @@ pub(super) struct Schemas {
 }
 
 impl Schemas {
-    /// Describes what is left, and gives all by name.
+    /// Describes the remaining referenced messages, and returns all schemas by name.
     pub(super) fn finish(mut self) -> BTreeMap<String, Value> {
         while let Some(message) = self.waiting.pop() {
             let mut schema = self.object(message.fields());
@@ -56,7 +56,7 @@ impl Schemas {
         json!({ "type": "object", "properties": properties })
     }
 
-    /// What a field holds.
+    /// Returns the schema of a field's value.
     pub(super) fn field(&mut self, field: &FieldDescriptor) -> Value {
         match field.kind() {
             Kind::Message(entry) if field.is_map() => {
@@ -75,7 +75,7 @@ impl Schemas {
             Kind::Double => json!({ "type": "number", "format": "double" }),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({ "type": "integer", "format": "int32" }),
             Kind::Uint32 | Kind::Fixed32 => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
-            // As text, since JavaScript's numbers hold 53 bits.
+            // 64-bit integers are strings, because JavaScript numbers are exact only to 53 bits.
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => json!({ "type": "string", "pattern": "^-?[0-9]{1,19}$" }),
             Kind::Uint64 | Kind::Fixed64 => json!({ "type": "string", "pattern": "^[0-9]{1,20}$" }),
             Kind::String => json!({ "type": "string" }),

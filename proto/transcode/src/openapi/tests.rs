@@ -41,7 +41,7 @@ fn every_reference_leads_to_something() {
 }
 
 #[test]
-fn an_operation_says_what_its_method_says() {
+fn operations_are_described_from_the_descriptors() {
     let whole = whole();
     let configure = &whole["paths"]["/v1/topics/{name}"]["patch"];
     assert_eq!(configure["summary"], "Changes a topic's settings");

@@ -1,4 +1,4 @@
-//! What the parts of a request say together.
+//! Building a request message from the path, the query and the body.
 
 use prost::Message;
 use prost_reflect::DescriptorPool;
@@ -6,7 +6,7 @@ use weft_proto::v1;
 
 use crate::{Api, Fault, weft};
 
-fn ask<M: Message + Default>(method: &str, target: &str, body: &str) -> Result<M, Fault> {
+fn ask/*=>transcode*/<M: Message + Default>(method: &str, target: &str, body: &str) -> Result<M, Fault> {
     let pool = DescriptorPool::decode(v1::DESCRIPTORS).expect("good descriptors");
     let api = Api::new(&pool, weft::PACKAGE, weft::ROUTES).expect("a good table");
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -43,7 +43,7 @@ fn path_query_and_body_fill_one_message() {
 }
 
 #[test]
-fn what_does_not_fit_is_named() {
+fn errors_name_the_invalid_parameter() {
     let wrong = |method, target: &str, body: &str| {
         let fault = ask::<v1::CreateTopicRequest>(method, target, body).expect_err(target);
         (fault.path, fault.reason)

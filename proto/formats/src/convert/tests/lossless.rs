@@ -25,7 +25,7 @@ fn string_references_cannot_exhaust_memory() {
 }
 
 #[test]
-fn rejects_what_would_change() {
+fn rejects_lossy_conversions() {
     let ours = |kind: &str, content: &str| format!(r#"<a xmlns:weft="urn:weft:data" weft:type="{kind}">{content}</a>"#);
     let long_integer = ours("number", "99999999999999999999");
     let text_in_array = ours("array", "lost<item/>");
@@ -56,7 +56,7 @@ fn rejects_what_would_change() {
 }
 
 #[test]
-fn keeps_what_the_target_can_represent() {
+fn preserves_representable_values() {
     assert_eq!(to(CBOR, b"\xa2\x01\x61a\x611\x61b", MSGPACK), Ok(b"\x82\x01\xa1a\xa11\xa1b".to_vec()));
     let floats = to(JSON, "[0.10000000000000001,2.50000000000000000000,0.0e-999,5e-324,-1.5E+3]", CBOR);
     assert_eq!(text(to(CBOR, floats.expect("each is a float"), JSON)), "[0.1,2.5,0.0,5e-324,-1500.0]");

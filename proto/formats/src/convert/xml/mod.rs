@@ -1,5 +1,5 @@
-//! XML. What other formats say becomes elements; what is no text says its type in attributes of Weft's namespace, so that it comes back the same.
-//! Any other document becomes a map, as people write it by hand.
+//! XML. Values are written as elements, with the type of non-text values in attributes of Weft's namespace, so that
+//! they round-trip. A document without that namespace is read as a map.
 
 mod read;
 mod write;
@@ -7,14 +7,14 @@ mod write;
 pub(super) use read::read;
 pub(super) use write::write;
 
-/// On the root of what was written here. Without it a document is somebody else's.
+/// Declared on the root element of every document that Weft writes, to distinguish it from foreign XML.
 const NAMESPACE: (&str, &str) = ("xmlns:weft", "urn:weft:data");
-/// The type of a value that is no text and no map with members.
+/// The attribute that holds a value's type. It is omitted for text and non-empty maps.
 const TYPE: &str = "weft:type";
-/// The name of a member that no element may have.
+/// The attribute that holds a map key that is not a valid element name.
 const NAME: &str = "weft:name";
 
-/// Whether an element may bear a name (XML 1.0, production 4, without `:` and names that begin with `xml`).
+/// Returns whether `name` is usable as an element name (XML 1.0, production 4, excluding `:` and the prefix `xml`).
 fn is_element_name(name: &str) -> bool {
     let first = |letter: char| {
         matches!(letter, 'A'..='Z' | '_' | 'a'..='z' | '\u{C0}'..='\u{D6}' | '\u{D8}'..='\u{F6}' | '\u{F8}'..='\u{2FF}'

@@ -1,4 +1,4 @@
-//! Elements as values. Entities are never looked up: a document with a DTD, or with entities of its own, is refused.
+//! Parses XML into values. Entities are never resolved: documents with a DTD or custom entities are rejected.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use super::super::value::{Value, ValueBudget};
 use super::{NAME, NAMESPACE, TYPE};
 use crate::shown;
 
-/// Attributes of one element. The parser compares each with all before it.
+/// Maximum number of attributes per element. The parser's duplicate check is quadratic.
 const ATTRIBUTES_MAX: usize = 256;
 
 pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let document = std::str::from_utf8(data).map_err(|_| Unconvertible::new("it is not in UTF-8"))?;
     let mut reader = Reader::from_str(document.trim_start_matches('\u{FEFF}'));
     reader.config_mut().expand_empty_elements = true;
-    let room = ValueBudget::new();
+    let budget = ValueBudget::new();
     let mut open: Vec<Element> = Vec::new();
     let mut root = None;
     loop {
@@ -29,8 +29,8 @@ pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
                 return Err(Unconvertible::new("it has more than one root element"));
             }
             Event::Start(start) => {
-                room.take(open.len())?;
-                open.push(Element::new(&start, &room)?);
+                budget.take(open.len())?;
+                open.push(Element::new(&start, &budget)?);
             }
             Event::End(_) => match (open.pop(), open.last_mut()) {
                 (Some(element), Some(parent)) => parent.members.push((element.name.clone(), element.value()?)),
@@ -61,7 +61,7 @@ fn add(open: &mut [Element], text: &str) -> Result<(), Unconvertible> {
     Ok(())
 }
 
-/// The character of a reference that every parser knows.
+/// Resolves a character reference or a predefined entity.
 fn character(reference: &BytesRef) -> Result<char, Unconvertible> {
     if let Some(character) = reference.resolve_char_ref().map_err(Unconvertible::new)? {
         return Ok(character);
@@ -79,20 +79,20 @@ fn character(reference: &BytesRef) -> Result<char, Unconvertible> {
 }
 
 struct Element {
-    /// What it is called where it belongs.
+    /// The element's key in its parent.
     name: String,
     /// Its `weft:type`.
     kind: Option<String>,
-    /// The root of a document that was written here.
+    /// The element declares Weft's namespace, so it is the root of a document that Weft wrote.
     is_ours: bool,
-    /// How many of `members` are attributes: the first ones.
+    /// The number of leading entries of `members` that are attributes.
     attributes: usize,
     members: Vec<(String, Value)>,
     text: String,
 }
 
 impl Element {
-    fn new(start: &BytesStart, room: &ValueBudget) -> Result<Element, Unconvertible> {
+    fn new(start: &BytesStart, budget: &ValueBudget) -> Result<Element, Unconvertible> {
         let name = start.name().as_ref().to_owned();
         let mut element =
             Element { name, kind: None, is_ours: false, attributes: 0, members: Vec::new(), text: String::new() };
@@ -107,7 +107,7 @@ impl Element {
                 TYPE => element.kind = Some(value),
                 key if (key, value.as_str()) == NAMESPACE => element.is_ours = true,
                 key => {
-                    room.take(0)?;
+                    budget.take(0)?;
                     element.members.push((format!("@{key}"), Value::Text(value)));
                     element.attributes += 1;
                 }
@@ -161,15 +161,15 @@ fn number(text: &str) -> Option<Value> {
     integer.or_else(|_| text.parse().map(Value::Float)).ok()
 }
 
-/// A map in which elements of one name are a list, at the place of the first.
+/// Builds a map. Elements with the same name become one list, at the position of the first.
 fn grouped(members: Vec<(String, Value)>) -> Value {
-    let mut places = BTreeMap::<String, usize>::new();
+    let mut indexes = BTreeMap::<String, usize>::new();
     let mut groups: Vec<(String, Vec<Value>)> = Vec::new();
     for (name, value) in members {
-        match places.get(&name) {
-            Some(place) => groups[*place].1.push(value),
+        match indexes.get(&name) {
+            Some(index) => groups[*index].1.push(value),
             None => {
-                places.insert(name.clone(), groups.len());
+                indexes.insert(name.clone(), groups.len());
                 groups.push((name, vec![value]));
             }
         }

@@ -1,4 +1,4 @@
-//! Values as elements.
+//! Writes values as XML elements.
 
 use std::io::Write;
 
@@ -14,7 +14,7 @@ pub(in super::super) fn write(value: &Value, output: &mut Output) -> Result<(), 
     element("data", &format!(" {prefix}=\"{urn}\""), value, output)
 }
 
-/// `attributes`: with a space before each.
+/// Each attribute in `attributes` must be preceded by a space.
 fn element(tag: &str, attributes: &str, value: &Value, output: &mut Output) -> Result<(), Unconvertible> {
     let typed = |kind: &str| format!("<{tag}{attributes} {TYPE}=\"{kind}\">");
     match value {

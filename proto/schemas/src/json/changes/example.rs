@@ -1,4 +1,4 @@
-//! A document that fits a schema: what the library says two versions differ in, as something that people read at once.
+//! Finds an example document that illustrates an incompatibility between two schema versions.
 
 use std::collections::BTreeSet;
 
@@ -6,15 +6,15 @@ use serde_json::{Map, Value, json};
 
 use crate::{Origin, Schema};
 
-/// Lists, objects and alternatives within each other that are tried.
+/// Maximum nesting of arrays, objects and alternatives in an example.
 const DEPTH_MAX: u32 = 5;
-/// Characters of a text that has a least length.
+/// The largest `minLength` for which an example string is generated.
 const CHARS_MAX: u64 = 40;
 /// Bytes of an array whose items are repeated to reach `minItems`.
 const ARRAY_BYTES_MAX: u64 = 256;
 
-/// A short document that fits the writer's schema and not the reader's, if one is easily found. `left`: what the library has found to
-/// fit the one alone.
+/// Searches for a short document that the writer's schema accepts and the reader's rejects. `left` is the difference of
+/// the two schemas, if `jsonschema` computed it.
 pub(super) fn between(reader: &Value, writer: &Value, left: Option<&Value>) -> Option<Value> {
     let compile = |schema: &Value| Schema::json(schema.to_string().as_bytes(), Origin::Registered).ok();
     let reader_schema = compile(reader)?;
@@ -27,7 +27,8 @@ pub(super) fn between(reader: &Value, writer: &Value, left: Option<&Value>) -> O
     })
 }
 
-/// Looks at few keywords: the validators see to the others. `all`: with the properties that need not be there.
+/// Builds a candidate from a few common keywords. The caller validates it against the rest. With `all`, optional
+/// properties are included.
 fn guess(schema: &Value, all: bool, depth: u32) -> Option<Value> {
     let depth = depth.checked_sub(1)?;
     if let Some(value) = schema.get("const") {
@@ -83,7 +84,7 @@ fn number(schema: &Value, step: f64) -> Value {
         .unwrap_or_else(|| whole(step))
 }
 
-/// As people write it.
+/// Writes whole numbers without a fraction.
 fn whole(number: f64) -> Value {
     if number.fract() == 0.0 && number.abs() < 1e15 { json!(number as i64) } else { json!(number) }
 }

@@ -188,7 +188,7 @@ impl<'a> Proof<'a> {
         }
     }
 
-    /// Compares what two objects with the same name patterns require of one member, apart from those patterns.
+    /// Compares the schemas of one member in two objects that have the same name patterns, ignoring those patterns.
     fn covers_member(&mut self, reader: &'a Value, writer: &'a Value, name: &str) -> bool {
         let mut matches_pattern = false;
         for (text, _) in members(reader, "patternProperties") {

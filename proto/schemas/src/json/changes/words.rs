@@ -1,10 +1,10 @@
-//! What has changed between two versions of a schema, in words: the changes that people make most.
+//! Describes the most common changes between two schema versions in plain words.
 
 use serde_json::Value;
 
 use crate::shown;
 
-/// Keywords whose value says how much is allowed.
+/// Keywords whose value restricts the accepted data.
 const LIMITS: [&str; 14] = [
     "const",
     "exclusiveMaximum",
@@ -22,7 +22,7 @@ const LIMITS: [&str; 14] = [
     "pattern",
 ];
 
-/// The first keyword because of which `reader` takes less than `writer`, and what became of it. One of them is the new version.
+/// Returns the first keyword that makes `reader` stricter than `writer`, and a description of its change.
 pub(super) fn change(reader: &Value, writer: &Value, reader_is_new: bool) -> Option<(String, String)> {
     let words = |now: &str, before: &str| if reader_is_new { now.to_owned() } else { before.to_owned() };
     if let Some(name) = more(reader, writer, "required") {
@@ -72,7 +72,7 @@ fn is_narrower(limit: &str, reader: Option<&Value>, writer: Option<&Value>) -> b
     }
 }
 
-/// The first value that a list has in one version and not in the other.
+/// Returns the first value that the list `keyword` has in `larger` but not in `smaller`.
 fn more(larger: &Value, smaller: &Value, keyword: &str) -> Option<String> {
     let list = |schema: &'_ Value| schema.get(keyword).and_then(Value::as_array).cloned().unwrap_or_default();
     let smaller = list(smaller);
@@ -92,7 +92,7 @@ fn takes(types: &[String], wanted: &str) -> bool {
     types.iter().any(|name| name == wanted || name == "number" && wanted == "integer")
 }
 
-/// A property that the reader's version has a schema for, and the writer's leaves open by not naming it.
+/// Finds a property that the reader's version constrains and the writer's version leaves unconstrained.
 fn limited_property(reader: &Value, writer: &Value) -> Option<String> {
     let is_open = writer.get("additionalProperties").is_none_or(|more| *more == true);
     let known = writer.get("properties");
@@ -101,7 +101,7 @@ fn limited_property(reader: &Value, writer: &Value) -> Option<String> {
     properties.keys().find(is_new).cloned()
 }
 
-/// Where a property is in its schema.
+/// Returns a property's JSON pointer relative to its schema.
 fn step(name: &str) -> String {
     format!("properties/{}", name.replace('~', "~0").replace('/', "~1"))
 }
@@ -110,7 +110,8 @@ fn quoted(name: &str) -> String {
     shown(&Value::from(name).to_string())
 }
 
-/// A property that the writer's version names, and the reader's forbids by not naming it.
+/// Finds a property that the writer's version declares and the reader's version forbids with `additionalProperties:
+/// false`.
 fn refused_property(reader: &Value, writer: &Value) -> Option<String> {
     let properties = |schema: &Value| schema.get("properties").and_then(Value::as_object).cloned().unwrap_or_default();
     if reader.get("additionalProperties") != Some(&Value::Bool(false)) || reader.get("patternProperties").is_some() {
