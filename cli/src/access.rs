@@ -24,9 +24,9 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
     let access = target.connect().await?.access();
     match command {
         TokenCommand::Create { name, groups, roles, expires } => {
-            let made = create_with_roles(&access, &name, groups, roles, expires).await?;
-            let weft_proto::v1::Token { id, expires_ms, .. } = made.token.unwrap_or_default();
-            // The token alone goes to stdout, so that it can go to a file.
+            let created = create_with_roles(&access, &name, groups, roles, expires).await?;
+            let weft_proto::v1::Token { id, expires_ms, .. } = created.token.unwrap_or_default();
+            // Only the token goes to stdout, so that it can be redirected to a file.
             if !output.json {
                 let until = if expires_ms == 0 { String::new() } else { format!(", valid until {}", date(expires_ms)) };
                 eprintln!(
@@ -34,7 +34,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
                  revoke {id}`."
                 );
             }
-            output.say(&json!({"id": id, "principal": name, "token": made.text, "expires_ms": expires_ms}), &made.text)
+            output.say(&json!({"id": id, "principal": name, "token": created.text, "expires_ms": expires_ms}), &created.text)
         }
         TokenCommand::List => {
             let tokens = access.tokens().await?;
@@ -62,7 +62,8 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
     }
 }
 
-/// Grants roles to a name, and then makes its token: a node that knows the token knows its roles.
+/// Grants roles to a principal, and then creates its token. In this order, any node that knows the token also knows its
+/// roles.
 async fn create_with_roles(
     access: &weft_sdk::Access,
     name: &str,
@@ -70,32 +71,32 @@ async fn create_with_roles(
     mut roles: Vec<String>,
     expires: Option<Duration>,
 ) -> Result<weft_proto::v1::CreateTokenResponse, Failure> {
-    // What is granted stays granted, so all that can be checked is checked before. Roles can be granted to names that no token may have,
-    // as `anonymous`.
+    // Grants are not rolled back, so validate as much as possible first. A role can be granted to a name that no token
+    // may have, such as `anonymous`.
     for name in std::iter::once(name).chain(groups.iter().map(String::as_str)) {
-        check_principal(name).map_err(|wrong| Failure::invalid(wrong.message))?;
+        check_principal(name).map_err(|error| Failure::invalid(error.message))?;
     }
     if roles.len() > 1 {
-        // One that does not exist is refused before any other is granted.
+        // Sort unknown roles first, so that they are rejected before any other role is granted.
         let known = access.roles().await?;
         roles.sort_by_key(|role| known.iter().any(|known| known.name == *role));
     }
     let mut granted = 0;
-    let made = async {
+    let created = async {
         for role in &roles {
             access.grant(role, name).await?;
             granted += 1;
         }
         access.create_token(name, groups, expires).await
     };
-    let made = made.await;
-    if made.is_err() && granted > 0 {
+    let created = created.await;
+    if created.is_err() && granted > 0 {
         eprintln!(
             "weft: {name} was already granted {}; undo that with `weft grant remove`",
             roles[..granted].join(", ")
         );
     }
-    Ok(made?)
+    Ok(created?)
 }
 
 pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -153,7 +154,7 @@ pub(crate) async fn grant(command: GrantCommand, target: &Target, output: &mut O
     }
 }
 
-fn number(permission: Permission) -> weft_sdk::Permission {
+fn number/*=>to_sdk_permission*/(permission: Permission) -> weft_sdk::Permission {
     match permission {
         Permission::Publish => weft_sdk::Permission::Publish,
         Permission::Subscribe => weft_sdk::Permission::Subscribe,
@@ -164,7 +165,7 @@ fn number(permission: Permission) -> weft_sdk::Permission {
     }
 }
 
-/// The names of what a role allows.
+/// Returns the names of a role's permissions.
 fn names(role: &Role) -> Vec<String> {
     let is_allowed = |permission: &&Permission| role.allows.contains(&number(**permission).into());
     let name = |permission: &Permission| permission.to_possible_value().map(|value| value.get_name().to_owned());
@@ -178,7 +179,7 @@ fn allowed(role: &Role) -> String {
 /// Describes the topics, services and methods that a role applies to.
 fn about(role: &Role) -> String {
     let some =
-        |what: &str, patterns: &[String]| (!patterns.is_empty()).then(|| format!("{what} {}", patterns.join(", ")));
+        |kind: &str, patterns: &[String]| (!patterns.is_empty()).then(|| format!("{kind} {}", patterns.join(", ")));
     let some: Vec<String> = some("topics", &role.topics).into_iter().chain(some("services", &role.services)).collect();
     let resources = if some.is_empty() { "all topics and services".to_owned() } else { some.join("; ") };
     if role.methods.is_empty() { resources } else { format!("{resources}; methods {}", role.methods.join(", ")) }

@@ -1,4 +1,4 @@
-//! The pages of a node's port for operators, as commands read them.
+//! A client for a node's admin port, used by commands that read its pages.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -15,24 +15,24 @@ use weft_sdk::Io;
 
 use super::server::Target;
 
-/// How long one answer may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest answer that is read: pages of metrics have some hundred KiB.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// The page that says which cluster a node is of.
+/// Time limit for one request.
+const ANSWER_TIMEOUT/*=>REQUEST_TIMEOUT*/: Duration = Duration::from_secs(3);
+/// Maximum size of a response. A metrics page typically has a few hundred KiB.
+const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 64 << 20;
+/// The path of the cluster view, which includes the ID of the node's cluster.
 pub(super) const VIEW: &str = "/debug/view";
-/// What a port names that takes only TLS, to a client without.
+/// Text that identifies the error which a TLS-only admin port returns to a plaintext client.
 const WANTS_TLS: &str = "admin.tls";
 
-/// Where a node listens for operators, and how it is spoken to.
+/// The address of a node's admin port, and how to connect to it.
 pub(super) struct AdminPort {
     address: SocketAddr,
-    /// With the name that its certificate is to have.
+    /// The TLS connector, and the name that the port's certificate must contain.
     tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
 impl AdminPort {
-    /// For probes, which are answered without TLS. A node that listens on all addresses is asked through loopback.
+    /// Returns a plaintext client, which suffices for health probes. A wildcard listen address is replaced by loopback.
     pub(super) fn plain(listen: SocketAddr) -> AdminPort {
         let ip = match listen.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -42,11 +42,12 @@ impl AdminPort {
         AdminPort { address: SocketAddr::new(ip, listen.port()), tls: None }
     }
 
-    /// For all pages: with TLS as `target` has it, if the port takes nothing else. `cluster_id`: the cluster that is asked about, if
-    /// it is known. A node of another one may run on the same machine.
+    /// Returns a client that can read all pages. It uses the TLS settings of `target` if the port requires TLS.
+    ///
+    /// `cluster_id` is the expected cluster, if known, because a node of another cluster may run on the same machine.
     ///
     /// # Errors
-    /// As of [`AdminPort::page`], or that the node is of another cluster.
+    /// Fails as [`AdminPort::page`] does, or if the node belongs to another cluster.
     pub(super) async fn open(
         listen: SocketAddr,
         target: &Target,
@@ -58,7 +59,7 @@ impl AdminPort {
             view => view?,
         };
         let view: Value = serde_json::from_str(&view).unwrap_or_default();
-        // 0: it has joined none yet.
+        // A cluster ID of 0 means that the node has not joined a cluster yet.
         let is_of = |id: u64| view["cluster"] == format!("{id:016x}");
         if cluster_id.is_none_or(is_of) || is_of(0) {
             Ok(port)
@@ -67,7 +68,8 @@ impl AdminPort {
         }
     }
 
-    /// Speaks TLS from now on; returns the view. The certificate may name the port's address, or a host of the target's servers.
+    /// Switches to TLS, and returns the cluster view. The certificate may name the port's address or the host of any of
+    /// the target's servers.
     async fn secure(&mut self, target: &Target) -> Result<String, String> {
         let tls = target.tls().map_err(|failure| failure.message)?;
         let connector = TlsConnector::from(tls.config(&[]).map_err(|error| error.to_string())?);
@@ -84,10 +86,10 @@ impl AdminPort {
         by_address
     }
 
-    /// One of its pages.
+    /// Fetches the page at `path`.
     ///
     /// # Errors
-    /// One sentence: what the node says instead, or why it does not answer.
+    /// Returns the node's error message, or the reason why it did not respond.
     pub(super) async fn page(&self, path: &str) -> Result<String, String> {
         let address = self.address;
         match tokio::time::timeout(ANSWER_TIMEOUT, self.answer(path)).await {
@@ -104,7 +106,7 @@ impl AdminPort {
         }
     }
 
-    async fn answer(&self, path: &str) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
+    async fn answer/*=>get*/(&self, path: &str) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
         let stream = TcpStream::connect(self.address).await?;
         let stream: Box<dyn Io> = match &self.tls {
             Some((connector, name)) => Box::new(connector.connect(name.clone(), stream).await?),
@@ -113,9 +115,9 @@ impl AdminPort {
         let (mut node, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         let request = Request::get(path).header(header::HOST, self.address.to_string()).body(Empty::<Bytes>::new())?;
-        let answer = node.send_request(request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        let response = node.send_request(request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
         Ok((status, String::from_utf8_lossy(&body).trim().to_owned()))
     }
 }
@@ -134,22 +136,22 @@ pub(crate) mod tests {
     use super::*;
     use crate::args::TargetFlags;
 
-    /// A door that gives every question the same answer.
-    pub(crate) async fn door(answer: &'static str) -> SocketAddr {
+    /// Starts a server that returns `response` to every request.
+    pub(crate) async fn door/*=>stub_server*/(response: &'static str) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut question = [0; 256];
-                let _ = stream.read(&mut question).await;
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let mut request = [0; 256];
+                let _ = stream.read(&mut request).await;
+                let _ = stream.write_all(response.as_bytes()).await;
             }
         });
         address
     }
 
     #[tokio::test]
-    async fn a_node_of_another_cluster_is_not_asked() {
+    async fn rejects_node_of_another_cluster() {
         let target = Target::new(TargetFlags::default());
         let open = async |node, cluster_id| AdminPort::open(node, &target, cluster_id).await.map(drop);
         let node = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000c0ffee\"}").await;
@@ -160,7 +162,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn servers_have_hosts() {
+    fn extracts_host_from_server_address() {
         for (server, name) in [("n1:7400", "n1"), ("https://localhost:7400", "localhost"), ("[::1]:7400", "::1")] {
             assert_eq!(host(server), ServerName::try_from(name).ok(), "{server}");
         }

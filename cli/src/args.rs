@@ -88,7 +88,7 @@ pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) target: TargetFlags,
     /// Print results as JSON, and errors as {"code", "message", "retry"} on stderr.
-    // `weft call` has a flag of this name that takes a value; both are one to clap, so both have one type.
+    // `weft call` has a `--json` that takes a value. Clap treats both as one argument, so they must have the same type.
     #[arg(long, global = true, num_args = 0, default_missing_value = "")]
     pub(crate) json: Vec<String>,
     #[command(subcommand)]

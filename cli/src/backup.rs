@@ -1,4 +1,4 @@
-//! `weft backup`: what `weft-backup` does, told to people and machines.
+//! `weft backup`: runs `weft-backup` and prints its results.
 
 use std::sync::Arc;
 
@@ -16,23 +16,23 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     match command {
         Command::Create { to, topics } => {
             let client = target.connect().await?;
-            let place = Place::open(&to, true)?;
-            let work = async |told| weft_backup::create(&client, &place, &topics, told).await;
+            let location = Place::open(&to, true)?;
+            let work = async |on_progress| weft_backup::create(&client, &location, &topics, on_progress).await;
             created(&shown(output, work).await?, output)
         }
         Command::List { from } => list(&weft_backup::list(&Place::open(&from, false)?).await?, output),
         Command::Verify { from, backup } => {
-            let place = Place::open(&from, false)?;
-            let work = async |told| weft_backup::verify(&place, backup.as_deref(), told).await;
+            let location = Place::open(&from, false)?;
+            let work = async |on_progress| weft_backup::verify(&location, backup.as_deref(), on_progress).await;
             verified(&shown(output, work).await?, output)
         }
         Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify, no_retention } => {
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
-            let place = Place::open(&from, false)?;
+            let location = Place::open(&from, false)?;
             let client = target.connect().await?;
-            let what = Restore {
+            let options = Restore {
                 backup,
                 topics,
                 exclude,
@@ -43,20 +43,20 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 no_verify,
                 no_retention,
             };
-            let work = async |told| weft_backup::restore(&client, &place, &what, told).await;
+            let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
             restored(&shown(output, work).await?, output)
         }
     }
 }
 
-/// Does the work, and shows a person how far it is.
-async fn shown<T>(
+/// Runs `work` with a progress bar.
+async fn shown/*=>with_progress*/<T>(
     output: &Output,
     work: impl AsyncFnOnce(Progress) -> Result<T, weft_backup::Error>,
 ) -> Result<T, Failure> {
     let bar = progress(output.json, None);
-    let told = bar.clone();
-    let done = work(Arc::new(move |bytes| told.inc(bytes))).await;
+    let progress_bar = bar.clone();
+    let done = work(Arc::new(move |bytes| progress_bar.inc(bytes))).await;
     bar.finish_and_clear();
     Ok(done?)
 }

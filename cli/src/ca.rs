@@ -24,9 +24,9 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
             let cert = dir.join("ca.pem");
             let key = dir.join("ca.key");
             let object = json!({"cert": cert, "key": key});
-            let whom = if for_clients { "client" } else { "node" };
+            let recipient = if for_clients { "client" } else { "node" };
             let sentence =
-                format!("wrote {} (copy it to every {whom}) and {} (keep it secret)", cert.display(), key.display());
+                format!("wrote {} (copy it to every {recipient}) and {} (keep it secret)", cert.display(), key.display());
             output.say(&object, sentence)
         }
         Command::Issue { name, dir, out, replace, ips, dns, days } => {
@@ -45,18 +45,18 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
             output.say(&object, format_args!("wrote {} and {}", cert.display(), key.display()))
         }
         Command::Ensure { names, dir, out } => {
-            let made = ensure(&host, &names, &dir, out.as_deref().unwrap_or(&dir))?;
-            let sentence = match made.is_empty() {
+            let issued = ensure(&host, &names, &dir, out.as_deref().unwrap_or(&dir))?;
+            let sentence = match issued.is_empty() {
                 true => "the CA and all certificates already exist".to_owned(),
-                false => format!("issued certificates for {}", made.join(", ")),
+                false => format!("issued certificates for {}", issued.join(", ")),
             };
-            output.say(&json!({"made": made}), sentence)
+            output.say(&json!({"made": issued}), sentence)
         }
         Command::Rotate(command) => rotate::run(&host, command, output),
     }
 }
 
-/// Makes a CA in a folder, which is made if it is missing.
+/// Creates a CA in `dir`, and the directory if it does not exist.
 pub(crate) fn init(host: &dyn Host, dir: &Path, cluster: &str, keys: Keys) -> Result<Authority, Failure> {
     let disk = host.disk();
     disk.create_dir_all(dir)?;
@@ -65,36 +65,37 @@ pub(crate) fn init(host: &dyn Host, dir: &Path, cluster: &str, keys: Keys) -> Re
     Ok(authority)
 }
 
-/// Makes what is missing; returns for which nodes.
+/// Creates the CA and the node certificates that do not exist yet. Returns the names for which certificates were
+/// issued.
 fn ensure(host: &dyn Host, names: &[String], dir: &Path, out: &Path) -> Result<Vec<String>, Failure> {
     let disk = host.disk();
     let cert = dir.join("ca.pem");
     let key = dir.join("ca.key");
-    let told = out.join("ca.pem");
+    let exported = out.join("ca.pem");
     let authority = match disk.exists(&cert) || disk.exists(&key) {
         true => Authority::load(&*disk, &cert, &key)?,
         false => init(host, dir, "weft", Keys::Ed25519)?,
     };
     disk.create_dir_all(out)?;
-    if !disk.exists(&told) {
-        std::fs::copy(&cert, &told)?;
-    } else if std::fs::read(&cert)? != std::fs::read(&told)? {
+    if !disk.exists(&exported) {
+        std::fs::copy(&cert, &exported)?;
+    } else if std::fs::read(&cert)? != std::fs::read(&exported)? {
         let cert = cert.display();
-        let told = told.display();
+        let exported = exported.display();
         return Err(Failure::invalid(format!(
-            "{told} is a different CA from {cert}; remove it or choose another --out"
+            "{exported} is a different CA from {cert}; remove it or choose another --out"
         )));
     }
-    let mut made = Vec::new();
+    let mut issued = Vec::new();
     for name in names {
         let cert = out.join(format!("{name}.pem"));
         let key = out.join(format!("{name}.key"));
         if !disk.exists(&cert) || !disk.exists(&key) {
             authority.issue(host, name, std::slice::from_ref(name), &[])?.store(&*disk, &cert, &key)?;
-            made.push(name.clone());
+            issued.push(name.clone());
         }
     }
-    Ok(made)
+    Ok(issued)
 }
 
 #[cfg(test)]
@@ -104,12 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_made_once() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn ensure_creates_only_missing_files() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let host = Production::new(Arc::new(OsDisk));
         let names = ["n1".to_owned(), "n2".to_owned()];
-        let dir = folder.path().join("ca");
-        let out = folder.path().join("out");
+        let dir = directory.path().join("ca");
+        let out = directory.path().join("out");
         let ensure = |names: &[String], dir: &Path| super::ensure(&host, names, dir, &out);
         assert_eq!(ensure(&names[..1], &dir).expect("a CA"), ["n1"]);
         let first = std::fs::read(out.join("n1.pem")).expect("a certificate");
@@ -118,7 +119,7 @@ mod tests {
         assert_eq!(std::fs::read(out.join("n1.pem")).expect("it is there"), first);
         let files = TlsConfig { ca: out.join("ca.pem"), cert: out.join("n2.pem"), key: out.join("n2.key") };
         weft_tls::load(&*host.disk(), &files).expect("they fit");
-        let refused = ensure(&names, &folder.path().join("other")).expect_err("another CA");
+        let refused = ensure(&names, &directory.path().join("other")).expect_err("another CA");
         assert!(refused.message.contains("is a different CA"), "{}", refused.message);
     }
 }

@@ -31,7 +31,7 @@ impl CallReport {
         recent
     }
 
-    /// Fetches what `request` selects.
+    /// Fetches the statistics that `request` selects.
     pub(crate) async fn request(client: &Client, request: GetTrafficRequest) -> CallReport {
         CallReport(client.traffic().report(request).await.map_err(|error| error.to_string()))
     }
@@ -62,7 +62,7 @@ impl CallReport {
         cells(self.stats(service))
     }
 
-    /// Returns how many instances pass their health checks, and what is nevertheless wrong.
+    /// Returns how many instances pass their health checks, followed by any problems that the calls reveal.
     pub(crate) fn health_cell(&self, service: &Service) -> String {
         let healthy = format!("{} of {}", service.instances_healthy, service.instances);
         let Some(traffic) = self.service(&service.name) else { return healthy };

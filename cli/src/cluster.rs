@@ -13,8 +13,8 @@ use super::output::{Output, plural};
 use super::scaling;
 use super::server::Target;
 
-/// Between two looks while the command waits for health.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Polling interval while the command waits for the cluster to become healthy.
+const ASK_AGAIN/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = match &command {
@@ -25,7 +25,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     match command {
         Command::Members => {
             let mut list = cluster.members().await?;
-            list.sort_by(|one, other| one.name.cmp(&other.name));
+            list.sort_by(|a, b| a.name.cmp(&b.name));
             members(&list, output)
         }
         Command::Status { check, wait } => {
@@ -46,7 +46,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Shards => shards(&cluster.shards().await?, output),
         Command::Transfer { shard, node } => {
             let owned = cluster.shards().await?.into_iter().any(|it| it.shard == shard && it.owner == node);
-            // Asked for in any case: what it has by a failover alone would be taken from it again.
+            // Request the transfer even if the node already leads the shard. That makes it the preferred leader; a
+            // leadership gained only by failover would be moved back.
             let epoch = cluster.transfer(shard, &node).await?;
             let object = json!({"shard": shard, "node": node, "epoch": epoch, "changed": !owned});
             let since = if owned { "was already the owner" } else { "is now the owner" };
@@ -55,13 +56,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     }
 }
 
-/// The status as soon as all is well, or after `wait`.
+/// Returns the status as soon as the cluster is healthy, or the latest status after `wait`.
 async fn settled(cluster: &Cluster, wait: Duration) -> Result<ClusterStatus, Failure> {
     let deadline = Instant::now() + wait;
     loop {
-        let asked = cluster.status().await;
+        let result = cluster.status().await;
         let left = deadline.saturating_duration_since(Instant::now());
-        match asked {
+        match result {
             Ok(found) if found.healthy || left.is_zero() => return Ok(found),
             Err(error) if left.is_zero() => return Err(error.into()),
             _ => tokio::time::sleep(left.min(ASK_AGAIN)).await,
@@ -76,7 +77,7 @@ async fn absent_members(cluster: &Cluster, status: &ClusterStatus) -> Vec<Member
     }
     let mut members = cluster.members().await.unwrap_or_default();
     members.retain(|member| absence(member).is_some());
-    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members.sort_by(|a, b| a.name.cmp(&b.name));
     members
 }
 
@@ -90,17 +91,17 @@ fn state_of(member: &Member) -> &'static str {
     }
 }
 
-/// Its state with all that is out of the ordinary.
+/// Returns a member's state, followed by any unusual conditions.
 pub(super) fn conditions(member: &Member) -> String {
     let waits = !member.draining && !member.successor.is_empty();
-    let said = [
+    let candidates = [
         (true, state_of(member).to_owned()),
         (member.disk_full, "disk full".to_owned()),
         (member.edge, "edge".to_owned()),
         (member.draining, "drained".to_owned()),
         (waits, format!("waiting for {}", member.successor)),
     ];
-    said.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect::<Vec<_>>().join(", ")
+    candidates.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) fn member_json(member: &Member) -> Value {

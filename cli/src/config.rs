@@ -17,8 +17,8 @@ use weft_node::config::{Config, Shares, Sources};
 use weft_tls::TlsConfig;
 
 const DAY_MS: i64 = 86_400_000;
-/// What is said of a configuration without the node's own certificate.
-const LEFT_TO_FLAGS: &str = "the configuration is valid, but the node certificate was not checked because tls.ca, \
+/// The result of `weft config check` for a configuration that does not name the node's certificate.
+const LEFT_TO_FLAGS/*=>CERTIFICATE_NOT_CHECKED*/: &str = "the configuration is valid, but the node certificate was not checked because tls.ca, \
                              tls.cert and tls.key are not set; pass --ca-cert, --cert and --key to check it";
 
 pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
@@ -85,48 +85,50 @@ fn warn_of_deprecated_keys(config: &Config) {
     }
 }
 
-/// What `weft start` begins with.
-pub(super) struct Examined {
+/// A validated configuration, from which `weft start` can run a node.
+pub(super) struct Examined/*=>CheckedConfig*/ {
     pub(super) config: Config,
-    /// What it gets of the process's descriptors.
+    /// The division of the process's file descriptors.
     pub(super) shares: Shares,
-    /// The node's name, and when its certificate ends; `None`: the files are left to flags.
+    /// The node's name, and its certificate's expiry time. `None` if the certificate was not checked.
     certified: Option<(String, i64)>,
 }
 
-/// Reads the configuration and all that it names, for `weft start` and `weft config check` alike: what one refuses the
-/// other does. What only the moment decides, a port or a folder in use, is left to the start.
+/// Loads and validates the configuration and the files that it names.
+///
+/// `weft start` and `weft config check` share these checks, so they reject the same configurations. Transient
+/// conditions, such as a port or data directory in use, are detected only at startup.
 pub(super) fn examine(start: &Start) -> Result<Examined, Failure> {
     look(start, |_, _| false)
 }
 
-/// Whether nothing names the node's certificate, and there is none where it is looked for then: the file of a configuration may leave
-/// it to the command line.
+/// Whether the configuration does not name the node's certificate and none exists at the default paths. A configuration
+/// file may leave the certificate to the flags of `weft start`.
 fn is_left_to_flags(config: &Config, disk: &dyn Disk) -> bool {
     let usual = TlsConfig::default();
     config.tls == usual && ![&usual.ca, &usual.cert, &usual.key].iter().any(|file| disk.exists(file))
 }
 
-/// `is_bare`: whether the node's certificate is not to be looked at.
-fn look(start: &Start, is_bare: fn(&Config, &dyn Disk) -> bool) -> Result<Examined, Failure> {
+/// Like [`examine`], but does not check the node's certificate if `skips_certificate` returns true.
+fn look/*=>examine_with*/(start: &Start, skips_certificate: fn(&Config, &dyn Disk) -> bool) -> Result<Examined, Failure> {
     let sources = sources(&start.source, super::start::flags(start))?;
-    let config = weft_node::config::load_or_faults(&sources).map_err(|faults| all(&faults))?;
+    let config = weft_node::config::load_or_faults(&sources).map_err(|errors| all(&errors))?;
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
-    let mut faults = Vec::new();
-    let shares = Shares::of(&config, raise_limit()).map_err(|fault| faults.push(fault.to_string())).ok();
-    let certified = match is_bare(&config, &*host.disk()) {
+    let mut errors = Vec::new();
+    let shares = Shares::of(&config, raise_limit()).map_err(|error| errors.push(error.to_string())).ok();
+    let certified = match skips_certificate(&config, &*host.disk()) {
         true => None,
-        false => certified(&config, &*host).map_err(|found| faults.extend(found)).ok(),
+        false => certified(&config, &*host).map_err(|found| errors.extend(found)).ok(),
     };
-    faults.extend(check_tilde(&config).err());
-    faults.extend(weft_node::unusable_files(&config, &host));
+    errors.extend(check_tilde(&config).err());
+    errors.extend(weft_node::unusable_files(&config, &host));
     match shares {
-        Some(shares) if faults.is_empty() => Ok(Examined { config, shares, certified }),
-        _ => Err(all(&faults)),
+        Some(shares) if errors.is_empty() => Ok(Examined { config, shares, certified }),
+        _ => Err(all(&errors)),
     }
 }
 
-/// The node's name and when its certificate ends; or all that keeps its files from being used.
+/// Returns the node's name and its certificate's expiry time, or all errors in its certificate files.
 fn certified(config: &Config, host: &dyn Host) -> Result<(String, i64), Vec<String>> {
     let tls = &config.tls;
     let disk = host.disk();
@@ -140,19 +142,20 @@ fn certified(config: &Config, host: &dyn Host) -> Result<(String, i64), Vec<Stri
     Ok((name, until.0))
 }
 
-/// All faults on one line.
-fn all(faults: &[impl std::fmt::Display]) -> Failure {
-    match faults {
+/// Combines all errors into one failure, on one line.
+fn all/*=>combine_errors*/(errors: &[impl std::fmt::Display]) -> Failure {
+    match errors {
         [only] => Failure::invalid(only.to_string()),
         _ => {
-            let numbered = faults.iter().enumerate().map(|(index, fault)| format!("({}) {fault}", index + 1));
+            let numbered = errors.iter().enumerate().map(|(index, error)| format!("({}) {error}", index + 1));
             let numbered: Vec<String> = numbered.collect();
-            Failure::invalid(format!("{} errors: {}", faults.len(), numbered.join("; ")))
+            Failure::invalid(format!("{} errors: {}", errors.len(), numbered.join("; ")))
         }
     }
 }
 
-/// Reads file, variables and flags. `flags`: name as typed, key, text.
+/// Loads the configuration from the file, environment variables and flags. Each of `flags` holds the flag's name, the
+/// key that it sets, and the value.
 pub(super) fn load(source: &ConfigSource, flags: Vec<(String, String, String)>) -> Result<Config, Failure> {
     Ok(weft_node::config::load(&sources(source, flags)?)?)
 }
@@ -209,9 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn start_and_check_tell_all_faults_alike() {
+    fn start_and_check_report_the_same_errors() {
         let line = "--config none.toml --listen [::1]:7400 --set log.filter=a=loud";
-        let faults = |command: &str| {
+        let errors = |command: &str| {
             let line = format!("weft {command} {line} --set calls.tls_ca=none.pem");
             let start = match Cli::try_parse_from(line.split_whitespace()).expect("it parses").command {
                 args::Command::Start(start) | args::Command::Config(Command::Check(start)) => start,
@@ -224,18 +227,18 @@ mod tests {
             let start = Start { source: ConfigSource { config: None, set }, ..start };
             examine(&start).map(|_| ()).expect_err("files are missing").message
         };
-        let told = faults("start");
-        assert!(told.starts_with("4 errors: (1) "), "{told}");
+        let message = errors("start");
+        assert!(message.starts_with("4 errors: (1) "), "{message}");
         for file in ["ca.pem", "node.pem", "node.key", "none.pem"] {
-            assert!(told.contains(file), "{file}: {told}");
+            assert!(message.contains(file), "{file}: {message}");
         }
-        assert_eq!(told, faults("config check"));
+        assert_eq!(message, errors("config check"));
     }
 
     #[test]
     fn a_file_may_leave_the_certificate_to_the_command_line() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("weft.toml");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = directory.path().join("weft.toml");
         let checked = |text: &str| {
             std::fs::write(&file, text).expect("it is written");
             let line = format!("weft config check --config {}", file.display());
@@ -249,6 +252,6 @@ mod tests {
         assert!(missing.contains("none.pem") && !missing.contains("/etc/weft"), "{missing}");
         let mut config = Config::default();
         config.tls.cert = "n1.pem".into();
-        assert!(!is_left_to_flags(&config, &OsDisk), "what is named is looked at");
+        assert!(!is_left_to_flags(&config, &OsDisk), "a named certificate is checked");
     }
 }

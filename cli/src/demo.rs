@@ -1,4 +1,4 @@
-//! The service that `weft dev` starts, so that there is something to call: an ordinary gRPC server.
+//! The demo service that `weft dev` starts, so that users have something to call. It is an ordinary gRPC server.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -16,10 +16,10 @@ use super::failure::Failure;
 
 /// The service's name.
 pub(crate) const SERVICE: &str = "weft.demo.v1.Greeter";
-/// The longest count-down.
+/// The highest number from which `CountDown` counts.
 const COUNT_MAX: u32 = 1_000;
 
-/// Serves on a free port of loopback until the process ends; returns where.
+/// Serves on a free loopback port until the process exits. Returns the address.
 pub(crate) async fn serve(instance: &str) -> Result<SocketAddr, Failure> {
     let listener = TcpListener::bind(loopback(0)).await?;
     let address = listener.local_addr()?;

@@ -1,4 +1,4 @@
-//! What `deploy/` starts is understood by this command line, and its settings by this configuration.
+//! Tests that the commands and settings in `deploy/` and in the manual are valid for this CLI and configuration.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ fn command(words: &[&str]) -> Command {
 }
 
 #[test]
-fn the_unit_starts_a_node_and_gives_it_what_it_needs() {
+fn systemd_unit_starts_node_with_sufficient_limits() {
     let text = file("weft.service");
     let mut section = "";
     let mut settings = Vec::new();
@@ -28,7 +28,7 @@ fn the_unit_starts_a_node_and_gives_it_what_it_needs() {
         match line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
             Some(name) => section = name,
             None => {
-                let (key, value) = line.split_once('=').unwrap_or_else(|| panic!("{line} is no setting"));
+                let (key, value) = line.split_once('=').unwrap_or_else(|| panic!("{line} is not a setting"));
                 settings.push((section, key, value));
             }
         }
@@ -39,25 +39,25 @@ fn the_unit_starts_a_node_and_gives_it_what_it_needs() {
     };
     let number = |key: &str| value("Service", key).parse::<u64>().unwrap_or_else(|error| panic!("{key}: {error}"));
     let words: Vec<&str> = value("Service", "ExecStart").split(' ').collect();
-    let Command::Start(start) = command(&words) else { panic!("{words:?} starts no node") };
+    let Command::Start(start) = command(&words) else { panic!("{words:?} does not start a node") };
     assert_eq!(start.source.config.as_deref(), Some(Path::new("/etc/weft/weft.toml")));
     assert_eq!(value("Service", "Type"), "notify");
 
     let config = Config::default();
     assert_eq!(config.node.dir, Path::new("/var/lib").join(value("Service", "StateDirectory")));
-    assert!(number("TimeoutStopSec") > 2 * config.node.stop_timeout.as_secs(), "a stop must be allowed to end");
+    assert!(number("TimeoutStopSec") > 2 * config.node.stop_timeout.as_secs(), "a graceful shutdown must have time to finish");
     let shares = Shares::of(&config, number("LimitNOFILE")).expect("descriptors are enough");
-    assert_eq!(shares.cut(&config), None, "they are enough for all that the defaults allow");
+    assert_eq!(shares.cut(&config), None, "LimitNOFILE covers the default connection limits");
 }
 
 /// The strings of a list.
 fn strings(value: &Value) -> Vec<&str> {
-    let list = value.as_sequence().unwrap_or_else(|| panic!("{value:?} is no list"));
+    let list = value.as_sequence().unwrap_or_else(|| panic!("{value:?} is not a list"));
     list.iter().map(|item| item.as_str().expect("a string")).collect()
 }
 
 #[test]
-fn the_containers_of_compose_are_a_cluster() {
+fn compose_services_form_a_cluster() {
     let mut compose: Value = serde_yaml_ng::from_str(&file("compose.yaml")).expect("YAML");
     compose.apply_merge().expect("merges that fit");
     let services = compose["services"].as_mapping().expect("services");
@@ -98,7 +98,7 @@ fn the_containers_of_compose_are_a_cluster() {
 }
 
 #[test]
-fn the_image_starts_a_node_and_tells_its_ports() {
+fn image_starts_node_and_exposes_its_ports() {
     let text = file("Dockerfile");
     let line = |word: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(word));
@@ -115,19 +115,19 @@ fn the_image_starts_a_node_and_tells_its_ports() {
     assert_eq!(line("VOLUME"), node.dir.to_str().expect("a plain path"));
 }
 
-/// The pages for users: the book, the first page of all, and those beside the examples.
+/// Returns the user documentation: the manual, the README, and the pages of the examples.
 fn manuals() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut folders = vec![root.join("docs"), root.join("examples")];
+    let mut directories = vec![root.join("docs"), root.join("examples")];
     let mut pages = vec![root.join("README.md")];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
-            let path = entry.expect("a folder that can be read").path();
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display())) {
+            let path = entry.expect("a readable directory").path();
             let is_page = path.extension().is_some_and(|it| it == "md");
-            // Packages that examples have installed bring pages of their own.
-            let is_theirs = path.file_name().is_some_and(|name| name == "node_modules" || name == "target");
-            if path.is_dir() && !is_theirs {
-                folders.push(path);
+            // Skip the documentation of packages that the examples have installed.
+            let is_third_party = path.file_name().is_some_and(|name| name == "node_modules" || name == "target");
+            if path.is_dir() && !is_third_party {
+                directories.push(path);
             } else if is_page {
                 pages.push(path);
             }
@@ -137,12 +137,12 @@ fn manuals() -> Vec<(PathBuf, String)> {
     pages.into_iter().map(read).collect()
 }
 
-/// The lines of a page's fenced blocks for shells, and the page without any block.
-fn taken_apart(page: &str) -> (Vec<String>, String) {
+/// Splits a page into the lines of its fenced shell blocks, and its text outside all fenced blocks.
+fn taken_apart/*=>split_page*/(page: &str) -> (Vec<String>, String) {
     let mut lines = Vec::new();
     let mut prose = String::new();
     let mut language = None;
-    // A line that ends with a backslash goes on.
+    // A trailing backslash continues the line.
     for line in page.replace("\\\n", " ").lines() {
         match (line.strip_prefix("```"), language) {
             (Some(opened), None) => language = Some(["", "sh", "console"].contains(&opened)),
@@ -155,18 +155,19 @@ fn taken_apart(page: &str) -> (Vec<String>, String) {
     (lines, prose)
 }
 
-/// What is typed into a shell, also into one of a pod, if it is a `weft`. A word in capitals, as NODE, stands for a value.
-pub(super) fn typed(line: &str) -> Option<Vec<String>> {
+/// Returns the arguments of a shell line that runs `weft`, directly or in a pod. A placeholder in capitals, such as
+/// NODE, is replaced by a value.
+pub(super) fn typed/*=>weft_arguments*/(line: &str) -> Option<Vec<String>> {
     let line = line.strip_prefix("$ ").unwrap_or(line);
-    let said = line.strip_prefix("weft ").or_else(|| Some(line.split_once(" -- weft ")?.1))?;
-    let words = shlex::split(said).unwrap_or_else(|| panic!("a quote is open: {line}"));
+    let arguments = line.strip_prefix("weft ").or_else(|| Some(line.split_once(" -- weft ")?.1))?;
+    let words = shlex::split(arguments).unwrap_or_else(|| panic!("a quote is open: {line}"));
     let words = words.into_iter().take_while(|word| !["|", ">", "&", "&&", ";"].contains(&word.as_str()));
     let is_value = |word: &str| word.len() > 1 && word.bytes().all(|letter| letter.is_ascii_uppercase());
     Some(words.map(|word| if is_value(&word) { "7".to_owned() } else { word }).collect())
 }
 
 #[test]
-fn the_commands_of_the_manuals_are_understood() {
+fn commands_in_manual_parse() {
     let manuals = manuals();
     assert!(manuals.iter().any(|(page, _)| page.ends_with("docs/reference/cli.md")), "subdirectories are included");
     let mut count = 0;
@@ -191,12 +192,13 @@ fn the_commands_of_the_manuals_are_understood() {
     assert!(count > 70, "{count} commands");
 }
 
-/// A command that a sentence names may lack its arguments. Its own words are there all the same, and its flags.
-fn missing(said: &str) -> Option<&str> {
+/// Returns the first subcommand or flag in `line` that does not exist. A command mentioned in prose may omit its
+/// arguments.
+fn missing(line: &str) -> Option<&str> {
     let mut command = super::command();
     command.build();
     let mut is_named = false;
-    for word in said.split_whitespace() {
+    for word in line.split_whitespace() {
         if let Some(flag) = word.strip_prefix("--") {
             is_named = true;
             let name = flag.split('=').next().unwrap_or(flag);
@@ -216,7 +218,7 @@ fn missing(said: &str) -> Option<&str> {
 }
 
 #[test]
-fn the_commands_that_sentences_name_are_there() {
+fn commands_mentioned_in_prose_exist() {
     assert_eq!(missing("topic create NAME --partitions 8 --namespace blue"), None);
     assert_eq!(missing("topic make orders"), Some("make"));
     assert_eq!(missing("topic create --parts 8"), Some("--parts"));
@@ -224,8 +226,8 @@ fn the_commands_that_sentences_name_are_there() {
     for (page, text) in manuals() {
         let prose = taken_apart(&text).1;
         let named = prose.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("weft "));
-        for said in named {
-            invalid.extend(missing(said).map(|word| format!("{}: `weft {said}`: unknown {word}", page.display())));
+        for line in named {
+            invalid.extend(missing(line).map(|word| format!("{}: `weft {line}`: unknown {word}", page.display())));
         }
     }
     assert!(invalid.is_empty(), "{}", invalid.join("\n"));

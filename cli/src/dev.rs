@@ -32,21 +32,21 @@ use weft_host::{Disk, Host, VolatileDisk};
 use weft_node::config::{Config, LogConfig, Shares};
 use weft_tls::{Authority, Keys};
 
-/// How long the nodes may take to be ready, with the demo service.
+/// Time limit for the nodes and the demo service to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// What calls that are under way may take when it stops. All nodes go at once: there is nobody to hand anything to.
+/// Time that in-flight calls get at shutdown. It is short because all nodes stop at once, so none can take over.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// And how long the nodes may take for all of it.
+/// Time limit for all nodes to stop.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the demo service may take to say that it goes.
+/// Time limit for the demo instances to deregister.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// On loopback a datagram may be as large as ten of them fit one system call.
+/// The MTU on loopback, chosen so that ten datagrams fit into one system call.
 const LOOPBACK_MTU: u16 = 6_000;
-/// Folders of nodes that are looked for.
+/// The highest node number whose directory is looked for when counting the nodes of an existing cluster.
 const NODES_KEPT_MAX: u16 = 99;
-/// How often it is tried to remove the temporary folder.
+/// Number of attempts to remove the temporary directory.
 const REMOVALS_MAX: usize = 10;
-/// Ports between two nodes.
+/// The distance between the port numbers of consecutive nodes.
 const PORT_STEP: u16 = 10;
 
 pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
@@ -55,14 +55,14 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
     weft_node::start_log(&log).map_err(Failure::invalid)?;
     let started = Instant::now();
     eprintln!("starting {} ...", plural(dev.nodes, "node"));
-    let folder = Folder::open(dev.dir.clone())?;
-    let host: Arc<dyn Host> = Arc::new(Production::serving(folder.disk(), Threads::default())?);
-    let ports = dev.tls.then(|| PortFiles::prepare(&folder.path, &*host)).transpose()?;
-    let admin = dev.access.then(|| Admin::prepare(&folder.path, &*host)).transpose()?;
-    let mut configs = prepare(&dev, &folder.path, &*host, ports.as_ref())?;
+    let directory = Folder::open(dev.dir.clone())?;
+    let host: Arc<dyn Host> = Arc::new(Production::serving(directory.disk(), Threads::default())?);
+    let ports = dev.tls.then(|| PortFiles::prepare(&directory.path, &*host)).transpose()?;
+    let admin = dev.access.then(|| Admin::prepare(&directory.path, &*host)).transpose()?;
+    let mut configs = prepare(&dev, &directory.path, &*host, ports.as_ref())?;
     admin.iter().for_each(|admin| configs.iter_mut().for_each(|config| admin.guard(config)));
-    let asking = Client::builder().tls(ports.as_ref().map(PortFiles::client).unwrap_or_default());
-    let asking = admin.iter().fold(asking, |asking, admin| asking.token(admin.token.clone()));
+    let builder = Client::builder().tls(ports.as_ref().map(PortFiles::client).unwrap_or_default());
+    let builder = admin.iter().fold(builder, |builder, admin| builder.token(admin.token.clone()));
 
     let stop = CancellationToken::new();
     let mut nodes = JoinSet::new();
@@ -77,21 +77,21 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
         biased;
         () = stops.next() => Ok(Vec::new()),
         failure = first_end(&mut nodes) => Err(failure),
-        ready = until_ready(&configs, &asking) => ready,
+        ready = until_ready(&configs, &builder) => ready,
     };
     let outcome = match up {
         Ok(demo) if demo.is_empty() => Ok(()),
         Ok(demo) => {
-            welcome(&configs, &folder, (ports.as_ref(), admin.as_ref()), started.elapsed());
+            welcome(&configs, &directory, (ports.as_ref(), admin.as_ref()), started.elapsed());
             let outcome =
                 tokio::select! { biased; () = stops.next() => Ok(()), failure = first_end(&mut nodes) => Err(failure) };
-            let data = if folder.temporary { "removed" } else { "kept" };
+            let data = if directory.temporary { "removed" } else { "kept" };
             eprintln!(
                 "\nstopping after in-flight calls finish; the data will be {data}. Press Ctrl-C again \
                  to stop now."
             );
             let leaving = futures::future::join_all(demo.into_iter().map(Registration::close));
-            // A kept folder would otherwise remember instances that are gone.
+            // A data directory that is kept would otherwise still list these instances at the next start.
             let _ = tokio::time::timeout(LEAVE_TIMEOUT, leaving).await;
             outcome
         }
@@ -107,8 +107,8 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
     outcome
 }
 
-/// The folder of `--dir`, or a temporary one that goes with the process.
-struct Folder {
+/// The directory of `--dir`, or a temporary directory that is deleted on drop.
+struct Folder/*=>DevDirectory*/ {
     path: PathBuf,
     temporary: bool,
 }
@@ -121,7 +121,8 @@ impl Folder {
         Ok(Folder { path: std::path::absolute(&path)?, temporary })
     }
 
-    /// What is gone with the process need not be synced: a stop would wait for the last state of each shard of each node.
+    /// Returns the disk for the nodes. A temporary directory skips syncing, which would make shutdown wait for the
+    /// final state of every shard on every node.
     fn disk(&self) -> Arc<dyn Disk> {
         if self.temporary { Arc::new(VolatileDisk) } else { Arc::new(OsDisk) }
     }
@@ -129,7 +130,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // A node that was told twice to stop may still add a file while the others go.
+        // After a second stop signal, a node may still create a file during the removal, so retry.
         let gone = || std::fs::remove_dir_all(&self.path).is_ok() || !self.path.exists();
         if self.temporary && !(0..REMOVALS_MAX).any(|_| gone()) {
             eprintln!("weft: could not remove the temporary directory {}; delete it manually", self.path.display());
@@ -137,7 +138,7 @@ impl Drop for Folder {
     }
 }
 
-/// Makes certificates where they are missing, and every node's configuration.
+/// Creates the missing certificates, and returns the configuration of each node.
 fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>) -> Result<Vec<Config>, Failure> {
     let disk = host.disk();
     let ca_cert = dir.join("ca.pem");
@@ -154,7 +155,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
             dev.port, dev.nodes
         )));
     }
-    // A part of a cluster waits for the rest.
+    // A subset of an existing cluster's nodes would wait for the others indefinitely.
     let kept = (1..=NODES_KEPT_MAX).rev().find(|number| disk.exists(&dir.join(format!("n{number}")))).unwrap_or(0);
     if kept > dev.nodes {
         let dir = dir.display();
@@ -164,7 +165,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
     let ports: Vec<u16> = (0..dev.nodes).map(|index| dev.port + PORT_STEP * index).collect();
     let seeds: Vec<String> = ports.iter().map(|port| loopback(port + 1).to_string()).collect();
     let kafka_ports = kafka::ports(dev)?;
-    // The nodes are one process.
+    // The nodes share this process's file descriptors.
     let descriptors = raise_limit() / u64::from(dev.nodes.max(1));
     let mut configs = Vec::new();
     for (index, port) in ports.iter().enumerate() {
@@ -197,7 +198,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
         config.node.stop_timeout = STOP_TIMEOUT;
         config.raft.bootstrap_expect = u32::from(dev.nodes);
         config.raft.replication = if dev.nodes < 3 { 1 } else { 3 };
-        // Small files: they are written out before the node is up.
+        // Keep these files small, because they are preallocated before the node is ready.
         config.storage.journal_slot_bytes = ByteSize::mib(16);
         config.storage.checkpoint_bytes = ByteSize::mib(64);
         config.storage.ballast_bytes = ByteSize::mib(4);
@@ -210,8 +211,8 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
     Ok(configs)
 }
 
-/// Whether a node's ports are free: a second `weft dev` is told so in one line. Who takes one right after this look is
-/// told by the node that meets it.
+/// Checks that a node's ports are free, so that a second `weft dev` fails with one clear line. If a port is taken after
+/// this check, the node reports that itself.
 fn check_ports(config: &Config, base: u16) -> Result<(), Failure> {
     let node = &config.node;
     let thrift = config.thrift.listening().unwrap_or_default().into_iter().map(|(address, _)| address);
@@ -225,7 +226,7 @@ fn check_ports(config: &Config, base: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The first node that ends; while all is well none does.
+/// Waits for the first node to exit, which is always a failure.
 async fn first_end(nodes: &mut JoinSet<(String, anyhow::Result<()>)>) -> Failure {
     match nodes.join_next().await {
         Some(Ok((name, Ok(())))) => Failure::failed(format!("node {name} exited unexpectedly")),
@@ -235,49 +236,50 @@ async fn first_end(nodes: &mut JoinSet<(String, anyhow::Result<()>)>) -> Failure
     }
 }
 
-/// Waits until the cluster is whole and has the demo service.
-async fn until_ready(configs: &[Config], asking: &Builder) -> Result<Vec<Registration>, Failure> {
-    match tokio::time::timeout(READY_TIMEOUT, until_served(configs, asking)).await {
+/// Waits, with a timeout, until the cluster is healthy and the demo service is registered.
+async fn until_ready(configs: &[Config], builder: &Builder) -> Result<Vec<Registration>, Failure> {
+    match tokio::time::timeout(READY_TIMEOUT, until_served(configs, builder)).await {
         Ok(ready) => ready,
         Err(_) => Err(Failure::failed(format!("not ready after {READY_TIMEOUT:?}: {}", unready(configs).await))),
     }
 }
 
-/// What keeps nodes from being ready, as they say themselves.
+/// Returns the reasons that the nodes give for not being ready.
 async fn unready(configs: &[Config]) -> String {
-    let asked = configs.iter().map(|config| async {
+    let probes = configs.iter().map(|config| async {
         let why = health::ask(config.node.admin_listen, Question::Ready).await.err()?;
         Some(format!("node {}: {why}", config.node.name))
     });
-    let found: Vec<String> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+    let found: Vec<String> = futures::future::join_all(probes).await.into_iter().flatten().collect();
     match found.is_empty() {
         true => "every node reports ready, but the cluster is not healthy; run with --log info for details".to_owned(),
         false => found.join("; "),
     }
 }
 
-/// Waits until the cluster is whole, then starts the demo service with two instances, at the first node and the last.
-async fn until_served(configs: &[Config], asking: &Builder) -> Result<Vec<Registration>, Failure> {
-    until_healthy(configs, asking).await?;
+/// Waits until the cluster is healthy, then starts two instances of the demo service, whose home nodes are the first
+/// and the last node.
+async fn until_served(configs: &[Config], builder: &Builder) -> Result<Vec<Registration>, Failure> {
+    until_healthy(configs, builder).await?;
     let mut instances = Vec::new();
     for (number, home) in [configs.first(), configs.last()].into_iter().flatten().enumerate() {
         let address = demo::serve(&format!("greeter-{}", number + 1)).await?;
-        let client = of_node(home, asking).connect().await?;
+        let client = of_node(home, builder).connect().await?;
         instances.push(client.services().instance(demo::SERVICE, &address.to_string()).register().await?);
     }
     Ok(instances)
 }
 
-/// A client of one node.
-fn of_node(config: &Config, asking: &Builder) -> Builder {
-    asking.clone().servers([config.node.listen.to_string()])
+/// Returns a client builder for one node.
+fn of_node(config: &Config, builder: &Builder) -> Builder {
+    builder.clone().servers([config.node.listen.to_string()])
 }
 
-/// Waits until every node says that the cluster is whole.
-async fn until_healthy(configs: &[Config], asking: &Builder) -> Result<(), Failure> {
+/// Waits until every node reports a healthy cluster with all members alive.
+async fn until_healthy(configs: &[Config], builder: &Builder) -> Result<(), Failure> {
     for config in configs {
-        // Who waits for all of it says what is wrong.
-        let cluster = of_node(config, asking).timeout(2 * READY_TIMEOUT).connect().await?.cluster();
+        // Longer than `READY_TIMEOUT`, so that `until_ready` times out first and reports the reason.
+        let cluster = of_node(config, builder).timeout(2 * READY_TIMEOUT).connect().await?.cluster();
         loop {
             let status = cluster.status().await;
             if status.is_ok_and(|status| status.healthy && status.members_alive as usize == configs.len()) {
@@ -303,7 +305,7 @@ fn print_kafka_settings(configs: &[Config], tls: Option<&PortFiles>, has_access_
     }
 }
 
-fn welcome(configs: &[Config], folder: &Folder, (tls, admin): (Option<&PortFiles>, Option<&Admin>), took: Duration) {
+fn welcome(configs: &[Config], directory: &Folder, (tls, admin): (Option<&PortFiles>, Option<&Admin>), took: Duration) {
     let program = std::env::current_exe().map_or_else(|_| "weft".to_owned(), |path| path.display().to_string());
     let server = configs.first().map(|config| config.node.listen.to_string()).unwrap_or_default();
     let program = if server.ends_with(":7400") { program } else { format!("{program} --server {server}") };
@@ -312,8 +314,8 @@ fn welcome(configs: &[Config], folder: &Folder, (tls, admin): (Option<&PortFiles
         Some(tls) => ("https", format!("{program} --tls-ca {}", tls.ca.display())),
     };
     let nodes = plural(configs.len(), "node");
-    let kept = if folder.temporary { "deleted on exit" } else { "kept on exit" };
-    println!("Started {nodes} in {:.1} s. Data directory: {} ({kept})\n", took.as_secs_f64(), folder.path.display());
+    let kept = if directory.temporary { "deleted on exit" } else { "kept on exit" };
+    println!("Started {nodes} in {:.1} s. Data directory: {} ({kept})\n", took.as_secs_f64(), directory.path.display());
     for config in configs {
         let node = &config.node;
         let thrift = &config.thrift.listen;

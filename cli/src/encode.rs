@@ -1,4 +1,4 @@
-//! Bytes as text: UTF-8 where they are, else base64; hashes in hex.
+//! Encodes bytes as text: as UTF-8 if valid, otherwise as base64. Hashes are hex.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,7 @@ pub(crate) fn put(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
-/// Bytes for a person: UTF-8 where they are, with control characters, and nothing else, escaped; else `base64:…`.
+/// Formats bytes for display: valid UTF-8 with only its control characters escaped, and anything else as `base64:…`.
 pub(crate) fn show(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => super::terminal::cell(text),

@@ -19,14 +19,14 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     let Ticket { deliver_at_ms, offset, .. } = ticket;
     match ticket.state() {
         TicketState::Waiting => {
-            let told = json!({"state": "waiting", "deliver_at_ms": deliver_at_ms});
-            output.say(&told, format_args!("waiting, to be delivered at {}", date(deliver_at_ms)))
+            let object = json!({"state": "waiting", "deliver_at_ms": deliver_at_ms});
+            output.say(&object, format_args!("waiting, to be delivered at {}", date(deliver_at_ms)))
         }
         TicketState::Cancelled => output.say(&json!({"state": "cancelled"}), "cancelled"),
         TicketState::Delivered => {
             let text = format!("delivered at offset {}", offset.unwrap_or_default());
             output.say(&json!({"state": "delivered", "offset": offset}), text)?;
-            // Whoever cancels wants to know that it was too late.
+            // A cancellation that came too late must fail.
             match command {
                 TicketCommand::Cancel { .. } => {
                     Err(Failure::failed("the event was already delivered and cannot be cancelled"))

@@ -1,4 +1,4 @@
-//! Why a command failed: one line, or one object.
+//! The error of a command, which is printed as one line or as one JSON object.
 
 use std::io;
 use std::process::ExitCode;
@@ -18,13 +18,13 @@ use super::output::report_error;
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// A name of the table in docs/reference/errors.md.
+    /// An error code from the table in docs/reference/errors.md.
     pub(crate) code: String,
-    /// One line for a person.
+    /// A one-line description.
     pub(crate) message: String,
     /// `NEVER`, `SAME` or `IF_IDEMPOTENT`.
     pub(crate) retry: String,
-    /// The reader of stdout has gone away: no failure at all.
+    /// Set if the reader of stdout has closed the pipe. The command then exits successfully and prints nothing.
     quiet: bool,
 }
 
@@ -33,12 +33,12 @@ impl Failure {
         Failure { code: code.into(), message: message.into(), retry: retry.into(), quiet: false }
     }
 
-    /// The command was not right.
+    /// The command's arguments or input are invalid.
     pub(crate) fn invalid(message: impl Into<String>) -> Failure {
         Failure::new("INVALID_ARGUMENT", "NEVER", message)
     }
 
-    /// The state of things does not allow it.
+    /// The command is valid, but cannot succeed in the current state.
     pub(crate) fn failed(message: impl Into<String>) -> Failure {
         Failure::new("FAILED_PRECONDITION", "NEVER", message)
     }
@@ -48,12 +48,12 @@ impl Failure {
         Failure::new("NOT_FOUND", "NEVER", message)
     }
 
-    /// Nobody owns what is asked for.
+    /// The requested partition or shard has no leader.
     pub(crate) fn no_owner(message: impl Into<String>) -> Failure {
         Failure::new("NO_OWNER", "SAME", message)
     }
 
-    /// The node does not serve clients yet, or not any more.
+    /// The node is starting or stopping, and does not serve clients.
     pub(crate) fn not_ready(message: impl Into<String>) -> Failure {
         Failure::new("NOT_READY", "SAME", message)
     }
@@ -63,7 +63,7 @@ impl Failure {
         Failure::new("NOT_READY", "SAME", format!("no node can be reached: {message}"))
     }
 
-    /// What is stored is not as it was written.
+    /// Stored data is corrupt.
     pub(crate) fn corrupt(message: impl Into<String>) -> Failure {
         Failure::new("CORRUPT", "NEVER", message)
     }
@@ -73,12 +73,13 @@ impl Failure {
         Failure::new("UNKNOWN_SERVICE", "NEVER", message)
     }
 
-    /// Something took longer than it may.
-    pub(crate) fn late(what: &str, timeout: Duration) -> Failure {
-        Failure::new("DEADLINE", "IF_IDEMPOTENT", format!("{what} in {timeout:?}"))
+    /// An operation exceeded its timeout.
+    pub(crate) fn late/*=>timed_out*/(problem: &str, timeout: Duration) -> Failure {
+        Failure::new("DEADLINE", "IF_IDEMPOTENT", format!("{problem} in {timeout:?}"))
     }
 
-    /// A gRPC status: Weft's own with its code, a service's with the name of the status.
+    /// Converts a gRPC status. A Weft error keeps its code, and a service's error gets the name of its status as the
+    /// code.
     pub(crate) fn status(status: &Status) -> Failure {
         if std::error::Error::source(status).is_some() {
             return Failure::no_answer(status);
@@ -87,8 +88,8 @@ impl Failure {
         let Some(info) = info else {
             let debug = format!("{:?}", status.code());
             let mut name = String::new();
-            for (place, letter) in debug.chars().enumerate() {
-                if place > 0 && letter.is_ascii_uppercase() {
+            for (index, letter) in debug.chars().enumerate() {
+                if index > 0 && letter.is_ascii_uppercase() {
                     name.push('_');
                 }
                 name.push(letter.to_ascii_uppercase());
@@ -99,8 +100,8 @@ impl Failure {
         Failure::new(&info.reason, retry, status.message())
     }
 
-    /// Nobody's answer: what failed on the way. Only a connection that never came about tells that nothing was sent.
-    fn no_answer(status: &Status) -> Failure {
+    /// Converts a transport error. Only a failure to connect proves that the request was not sent.
+    fn no_answer/*=>from_transport*/(status: &Status) -> Failure {
         if has_cause::<tonic::TimeoutExpired>(status) {
             return Failure::new("DEADLINE", "IF_IDEMPOTENT", "the deadline passed before a response arrived");
         }
@@ -111,8 +112,8 @@ impl Failure {
         Failure::lost(format!("the connection was lost before a response arrived: {why}"))
     }
 
-    /// What a Thrift exception says: one of Weft's own begins with its code.
-    pub(crate) fn thrown(message: &str) -> Failure {
+    /// Converts a Thrift exception. The message of one from Weft starts with its error code.
+    pub(crate) fn thrown/*=>from_thrift_exception*/(message: &str) -> Failure {
         let own = message.split_once(": ").and_then(|(name, rest)| Some((row_of(code_of(name)?), rest)));
         match own {
             Some((row, rest)) => Failure::new(reason(row.code), retry_name(row.retry), rest),
@@ -120,7 +121,7 @@ impl Failure {
         }
     }
 
-    /// What a node says over HTTP: problem details.
+    /// Converts a node's HTTP problem details.
     pub(crate) fn problem(problem: &serde_json::Value) -> Failure {
         let text = |name: &str| problem[name].as_str();
         let retry = text("retry").unwrap_or("IF_IDEMPOTENT");
@@ -131,20 +132,20 @@ impl Failure {
         )
     }
 
-    /// A connection that ended too early; what it was for may have been done.
+    /// The connection was lost, so the request may or may not have been executed.
     pub(crate) fn lost(message: impl Into<String>) -> Failure {
         Failure::new("OUTCOME_UNKNOWN", "IF_IDEMPOTENT", message)
     }
 
-    /// What reflection answers instead of what it was asked for: a gRPC code and a sentence.
-    pub(crate) fn told(code: i32, message: &str) -> Failure {
+    /// Converts the error response of gRPC reflection: a gRPC code and a message.
+    pub(crate) fn told/*=>from_reflection_error*/(code: i32, message: &str) -> Failure {
         match from_told(code, message) {
             Some(error) => Failure::new(reason(error.code()), retry_name(error.retry()), error.message),
             None => Failure::status(&Status::new(Code::from_i32(code), message)),
         }
     }
 
-    /// What clap says, on one line.
+    /// Converts a clap usage error to one line.
     pub(crate) fn usage(error: &clap::Error) -> Failure {
         let text = error.render().to_string();
         let is_hint = |line: &&str| line.starts_with("Usage:") || line.starts_with("For more information");
@@ -160,24 +161,24 @@ impl Failure {
         }
     }
 
-    /// Puts words after the message.
-    pub(crate) fn and(mut self, what: &str) -> Failure {
-        self.message = format!("{}; {what}", self.message);
+    /// Appends a remark to the message.
+    pub(crate) fn and(mut self, remark: &str) -> Failure {
+        self.message = format!("{}; {remark}", self.message);
         self
     }
 
-    /// Puts words before the message.
-    pub(crate) fn context(mut self, what: &str) -> Failure {
-        self.message = format!("{what}: {}", self.message);
+    /// Prefixes the message with its subject.
+    pub(crate) fn context(mut self, subject: &str) -> Failure {
+        self.message = format!("{subject}: {}", self.message);
         self
     }
 
-    /// As an object.
+    /// Returns the error for `--json`.
     pub(crate) fn json(&self) -> serde_json::Value {
         json!({"code": self.code, "message": self.message, "retry": self.retry})
     }
 
-    /// Prints it and gives the exit code.
+    /// Prints the error to stderr, and returns the exit code.
     pub(crate) fn report(&self, json: bool) -> ExitCode {
         if self.quiet {
             return ExitCode::SUCCESS;
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_have_been_sent_is_never_said_to_be_unsent() {
+    fn only_connect_errors_count_as_unsent() {
         let of = |failure: Failure| (failure.code, failure.retry);
         let late = of(Failure::status(&Status::from_error(Box::new(tonic::TimeoutExpired(())))));
         assert_eq!(late, ("DEADLINE".into(), "IF_IDEMPOTENT".into()));
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_throws_keeps_its_code() {
+    fn thrift_exception_keeps_weft_code() {
         let of = |failure: Failure| (failure.code, failure.retry, failure.message);
         let late = of(Failure::thrown("DEADLINE: Cart/get has not ended in 50ms (node n1)"));
         assert_eq!(
@@ -277,15 +278,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_over_http_keeps_its_code() {
-        let told = weft_api::error(weft_proto::v1::ErrorCode::UnknownTopic, "no such topic");
-        let told = weft_api::Problem::from(told);
-        let Failure { code, message, retry, .. } = Failure::problem(&told.json());
+    fn http_problem_keeps_weft_code() {
+        let problem = weft_api::error(weft_proto::v1::ErrorCode::UnknownTopic, "no such topic");
+        let problem = weft_api::Problem::from(problem);
+        let Failure { code, message, retry, .. } = Failure::problem(&problem.json());
         assert_eq!([code, message, retry], ["UNKNOWN_TOPIC", "no such topic", "NEVER"]);
     }
 
     #[test]
-    fn what_reflection_answers_keeps_wefts_code() {
+    fn reflection_error_keeps_weft_code() {
         let of = |failure: Failure| (failure.code, failure.retry, failure.message);
         let own = of(Failure::told(Code::Unavailable as i32, "NO_INSTANCE: shop has no instance to call"));
         assert_eq!(own, ("NO_INSTANCE".into(), "SAME".into(), "shop has no instance to call".into()));

@@ -57,9 +57,9 @@ fn flow_json(topic: &str, flow: &GroupFlow) -> Value {
     })
 }
 
-fn list(flows: &[(String, GroupFlow)], asked: bool, output: &mut Output) -> Result<(), Failure> {
+fn list(flows: &[(String, GroupFlow)], has_target: bool, output: &mut Output) -> Result<(), Failure> {
     let row = |(topic, flow): &(String, GroupFlow)| {
-        let needed = asked.then(|| needed(flow));
+        let needed = has_target.then(|| needed(flow));
         let texts = [
             topic.clone(),
             flow.group.clone(),
@@ -75,7 +75,7 @@ fn list(flows: &[(String, GroupFlow)], asked: bool, output: &mut Output) -> Resu
     };
     let columns =
         ["topic", "group", "arrivals", "consumed", "consumers", "busy", "waiting", "service", "response", "needed"];
-    output.table(&columns[..columns.len() - usize::from(!asked)], flows.iter().map(row).collect())
+    output.table(&columns[..columns.len() - usize::from(!has_target)], flows.iter().map(row).collect())
 }
 
 fn describe(topic: &str, flow: &GroupFlow, within: Option<Duration>, output: &mut Output) -> Result<(), Failure> {
@@ -129,7 +129,7 @@ fn needed(flow: &GroupFlow) -> String {
     }
 }
 
-/// How far a prediction is from what was measured.
+/// Formats the relative deviation of a prediction from the measured value.
 fn off(measured: f64, predicted: f64) -> String {
     if measured == 0.0 { String::new() } else { format!("{:+.0} %", (predicted / measured - 1.0) * 100.0) }
 }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_not_made_up() {
+    fn unknown_values_are_not_estimated() {
         assert_eq!((off(0.0, 5.0), off(10.0, 5.0)), (String::new(), "-50 %".to_owned()));
         assert_eq!(needed(&GroupFlow::default()), "unknown (no events consumed)");
         let slow = GroupFlow { service_ms: 9.0, ..GroupFlow::default() };

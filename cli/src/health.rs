@@ -1,4 +1,4 @@
-//! `weft health`: the question of a probe, for places that have neither a shell nor curl.
+//! `weft health`: a health probe for environments that have neither a shell nor curl.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use super::args::{parse_listen, parse_time};
 use super::failure::Failure;
 use super::output::Output;
 
-/// Between two questions while the command waits.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// Polling interval while the command waits.
+const ASK_AGAIN/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -42,10 +42,10 @@ pub(crate) struct Health {
 }
 
 pub(crate) async fn run(health: Health, output: &mut Output) -> Result<(), Failure> {
-    let question = if health.live { Question::Live } else { Question::Ready };
+    let kind = if health.live { Question::Live } else { Question::Ready };
     let deadline = Instant::now() + health.wait;
     loop {
-        match ask(health.admin_listen, question).await {
+        match ask(health.admin_listen, kind).await {
             Ok(()) => {
                 let word = if health.live { "live" } else { "ready" };
                 return output.say(&json!({word: true}), word);
@@ -56,21 +56,21 @@ pub(crate) async fn run(health: Health, output: &mut Output) -> Result<(), Failu
     }
 }
 
-/// What a node is asked.
+/// The kind of health probe.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Question {
-    /// Whether its process answers.
+pub(super) enum Question/*=>ProbeKind*/ {
+    /// Whether the process responds.
     Live,
-    /// Whether it serves clients.
+    /// Whether the node serves clients.
     Ready,
 }
 
-/// Asks a node at the address where it listens for operators.
+/// Probes the node whose admin port listens on `listen`.
 ///
 /// # Errors
-/// One sentence: what it lacks, or why it does not answer.
-pub(super) async fn ask(listen: SocketAddr, question: Question) -> Result<(), String> {
-    let path = match question {
+/// Returns the reason why the node is not ready, or why it did not respond.
+pub(super) async fn ask/*=>probe*/(listen: SocketAddr, kind: Question) -> Result<(), String> {
+    let path = match kind {
         Question::Live => "/livez",
         Question::Ready => "/readyz",
     };
@@ -85,7 +85,7 @@ mod tests {
     use crate::admin_port::tests::door;
 
     #[tokio::test]
-    async fn a_probe_is_told_what_the_node_says() {
+    async fn probe_reports_nodes_response() {
         let ready = door("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").await;
         assert_eq!(ask(ready, Question::Ready).await, Ok(()));
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), ready.port());
@@ -100,9 +100,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_not_there_is_named() {
+    async fn error_names_unresponsive_node() {
         let gone = door("").await;
-        let unanswered = ask(gone, Question::Ready).await.expect_err("an empty answer");
+        let unanswered = ask(gone, Question::Ready).await.expect_err("an empty response");
         assert!(unanswered.contains(&gone.to_string()), "{unanswered}");
     }
 }

@@ -1,4 +1,4 @@
-//! The layout of `weft --help`: commands grouped under headings, which clap does not support by itself.
+//! The layout of `weft --help`: commands grouped under headings, which clap does not support natively.
 
 use clap::Command;
 

@@ -24,27 +24,27 @@ pub(crate) use self::decode::{read_text, text_reader};
 use super::failure::Failure;
 use super::output::plural;
 
-/// Rows handed over at a time.
+/// Number of rows that are passed to the publisher at a time.
 const CHUNK_ROWS: usize = 128;
-/// Chunks read ahead.
+/// Maximum number of chunks that are read ahead.
 const CHUNKS_AHEAD: usize = 8;
 /// The remedy for input that is not UTF-8.
 const ENCODING_HINT: &str = "save the file as UTF-8, or pass its encoding, such as --encoding windows-1252";
 
-/// What every event gets unless its row says otherwise.
+/// The attributes of every event, unless its row overrides them.
 #[derive(Clone, Default)]
 pub(crate) struct Defaults {
     pub(crate) event_type: Option<String>,
-    /// The datacontenttype of data that does not say its own.
+    /// The default `datacontenttype`.
     pub(crate) content_type: Option<String>,
     pub(crate) headers: Vec<(String, String)>,
-    /// As in an event.
+    /// The time to live in seconds. 0 means no expiry.
     pub(crate) ttl_s: u32,
     pub(crate) deliver_at_ms: i64,
 }
 
 impl Defaults {
-    /// An event with nothing of its own.
+    /// Returns an event that has only the default attributes.
     pub(crate) fn event(&self) -> Event {
         Event {
             r#type: self.event_type.clone().unwrap_or_default(),

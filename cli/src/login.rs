@@ -14,9 +14,9 @@ use super::input::text_reader;
 use super::output::Output;
 use super::server::Target;
 
-/// Keeps a token for the context that is `named`, or else for the current one.
+/// Verifies a token and saves it in the context `named`, or in the current context if `named` is `None`.
 pub(crate) async fn run(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> Result<(), Failure> {
-    // What is typed is shown again also after Ctrl-C, which ends the process otherwise.
+    // Handle Ctrl-C so that terminal echo is restored. The default action would kill the process with echo off.
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         done = login(flags, named, output) => done,
@@ -35,7 +35,7 @@ async fn login(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> 
     let token = TokenFlags::of(&token);
     let target = Target::new(TargetFlags { token: token.clone(), ..flags }.or(context));
     let has_role = has_role(&target).await.map_err(|failure| failure.and("the token was not saved"))?;
-    // Others may have written the file while somebody typed.
+    // Reload the file: another process may have changed it while the user was typing.
     let mut contexts = Contexts::open()?;
     let context = contexts.get(&name)?.clone();
     contexts.contexts.insert(name.clone(), TargetFlags { token, ..context });
@@ -45,8 +45,8 @@ async fn login(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> 
     output.say(&json!({"context": name, "has_role": has_role}), sentence)
 }
 
-/// Which context gets the token.
-fn whose(contexts: &Contexts, flags: &TargetFlags, named: Option<&str>) -> Result<String, Failure> {
+/// Returns the name of the context in which to save the token.
+fn whose/*=>select_context*/(contexts: &Contexts, flags: &TargetFlags, named: Option<&str>) -> Result<String, Failure> {
     let found = match named {
         None if !flags.server.is_empty() => {
             return Err(Failure::invalid(
@@ -64,22 +64,22 @@ fn whose(contexts: &Contexts, flags: &TargetFlags, named: Option<&str>) -> Resul
     })
 }
 
-/// Whether the holder of the target's token may do anything.
+/// Returns whether the target's token has a role, which is tested by listing topics.
 ///
 /// # Errors
-/// The cluster does not know it, or cannot be asked.
+/// Fails if the cluster rejects the token or is unreachable.
 async fn has_role(target: &Target) -> Result<bool, Failure> {
-    let asked = async { Ok::<_, Failure>(target.connect().await?.topics().list().await?) };
-    match asked.await {
+    let request = async { Ok::<_, Failure>(target.connect().await?.topics().list().await?) };
+    match request.await {
         Ok(_) => Ok(true),
         Err(refused) if refused.code == "PERMISSION_DENIED" => Ok(false),
         Err(failure) => Err(failure),
     }
 }
 
-/// The first line of stdin. A person is asked for it, and what they type is not shown.
-async fn ask(context: &str) -> Result<String, Failure> {
-    let _unseen = match io::stdin().is_terminal() {
+/// Reads the first line of stdin. On a terminal, prompts for it and turns off echo.
+async fn ask/*=>read_token*/(context: &str) -> Result<String, Failure> {
+    let _echo_guard = match io::stdin().is_terminal() {
         true => {
             eprint!("token for {context}: ");
             Some(Unseen::begin()?)
@@ -92,24 +92,24 @@ async fn ask(context: &str) -> Result<String, Failure> {
         .map_err(Failure::from)
 }
 
-/// A terminal that does not show what is typed, for as long as this lives.
-struct Unseen(Termios);
+/// Turns off terminal echo until dropped. Holds the settings to restore.
+struct Unseen/*=>EchoGuard*/(Termios);
 
 impl Unseen {
-    fn begin() -> io::Result<Unseen> {
+    fn begin/*=>disable_echo*/() -> io::Result<Unseen> {
         let before = tcgetattr(io::stdin())?;
-        let mut unseen = before.clone();
-        unseen.local_modes.remove(LocalModes::ECHO);
-        // The end of the line is shown all the same.
-        unseen.local_modes.insert(LocalModes::ECHONL);
-        tcsetattr(io::stdin(), OptionalActions::Flush, &unseen)?;
+        let mut hidden = before.clone();
+        hidden.local_modes.remove(LocalModes::ECHO);
+        // Still echo the newline, so that later output starts on its own line.
+        hidden.local_modes.insert(LocalModes::ECHONL);
+        tcsetattr(io::stdin(), OptionalActions::Flush, &hidden)?;
         Ok(Unseen(before))
     }
 }
 
 impl Drop for Unseen {
     fn drop(&mut self) {
-        // A terminal that is gone shows nothing anyway.
+        // Ignore the error: if the terminal is gone, there is nothing to restore.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
     }
 }
@@ -119,14 +119,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_for_a_context_that_is_chosen() {
+    fn selects_named_or_current_context() {
         let mut contexts = Contexts::default();
         let none = TargetFlags::default();
         let other = TargetFlags { server: vec!["n9:1".into()], ..none.clone() };
         assert!(whose(&contexts, &none, None).expect_err("no context").message.contains("weft context add"));
         contexts.current = Some("prod".into());
         assert_eq!(whose(&contexts, &none, None).expect("the current one"), "prod");
-        assert_eq!(whose(&contexts, &other, Some("test")).expect("the one that is named"), "test");
+        assert_eq!(whose(&contexts, &other, Some("test")).expect("the named context"), "test");
         assert!(whose(&contexts, &other, None).expect_err("another cluster").message.contains("--context"));
     }
 }

@@ -101,7 +101,7 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     if is_typed("node_token_file") && !is_typed("node_token") {
         cli.target.token.read_file();
     }
-    // An answer about another node than the one that was named would mislead.
+    // `weft health` would ignore these flags, and report on a different node than the one they name.
     if matches!(cli.command, Command::Health(_)) && (is_typed("server") || is_typed("context")) {
         let message = "`weft health` checks one node through its admin port and does not accept --server or \
          --context; set the port with --admin-listen, or check the whole cluster with `weft cluster \
@@ -111,7 +111,7 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// Whether a machine reads what is printed.
+/// Whether `--json` is among the arguments. Used when the command line cannot be parsed.
 fn wants_json() -> bool {
     std::env::args_os().any(|argument| argument == "--json")
 }
@@ -135,14 +135,14 @@ fn command() -> clap::Command {
         "namespace",
     ]);
     let server = hidden(&["context", "server"]);
-    // Its calls go to the port for Thrift.
+    // `weft thrift` connects to the Thrift listener at `--address`, not to `--server`.
     let command = command.mut_subcommand("thrift", |thrift| thrift.args(server));
     ["dev", "start", "health", "ca", "config", "shard", "recover", "completion", "man", "version"]
         .into_iter()
         .fold(command, |command, name| command.mut_subcommand(name, |subcommand| subcommand.args(all.clone())))
 }
 
-/// A variable that is set to nothing is as good as none: the default holds.
+/// Treats an empty environment variable as unset, so that the flag's default applies.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let empty = |name: &std::ffi::OsStr| std::env::var_os(name).is_some_and(|text| text.is_empty());
     let command = command.mut_args(|arg| {
@@ -152,13 +152,14 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// Help and version were asked for, or a bare command is answered by its help; all else is one line.
+/// Prints the help or version if requested, and the help for a command that lacks its subcommand. Reports any other
+/// usage error as one line.
 fn help_or_usage(error: &clap::Error) -> ExitCode {
     let bare = error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if error.use_stderr() && !bare {
         return Failure::usage(error).report(wants_json());
     }
-    // A reader that has gone away has seen enough.
+    // Ignore write errors, such as a pipe that its reader has closed.
     let _ = error.print();
     if bare { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
@@ -201,7 +202,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Cluster(command) => cluster::run(command, &target, &mut output).await?,
         Command::Tap(tap) => tap::run(tap, &target, &mut output).await?,
         Command::Top(top) => top::run(top, &target, &mut output).await?,
-        Command::SupportBundle(wanted) => bundle::run(*wanted, &target, &mut output).await?,
+        Command::SupportBundle(args) => bundle::run(*args, &target, &mut output).await?,
         Command::Check(check) => check::run(check, &target, &mut output).await?,
         Command::Why { about, since } => why::run(&about, since, &target, &mut output).await?,
         Command::Health(health) => health::run(health, &mut output).await?,

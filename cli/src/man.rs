@@ -7,7 +7,7 @@ use serde_json::json;
 use super::failure::Failure;
 use super::output::Output;
 
-/// Writes `weft.1` and one page for each command into `dir`, which is made if it is missing.
+/// Writes `weft.1` and one page per command into `dir`, creating the directory if needed.
 pub(crate) fn run(dir: &Path, output: &mut Output) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)?;
     clap_mangen::generate_to(super::command(), dir)?;

@@ -23,9 +23,9 @@ pub(crate) async fn run(command: Namespace, target: &Target, output: &mut Output
                 stored_bytes_max: stored_bytes.unwrap_or(0),
             };
             let quota = access.set_quota(quota).await?;
-            let said = BOUNDS.iter().zip(bounds(&quota)).map(|(what, bound)| format!("{what} {bound}"));
-            let said = said.collect::<Vec<_>>().join(", ");
-            output.say(&object(&quota), format_args!("quotas of namespace {}: {said}", quota.namespace))
+            let summary = BOUNDS.iter().zip(bounds(&quota)).map(|(what, bound)| format!("{what} {bound}"));
+            let summary = summary.collect::<Vec<_>>().join(", ");
+            output.say(&object(&quota), format_args!("quotas of namespace {}: {summary}", quota.namespace))
         }
         QuotaCommand::List => {
             let quotas = access.quotas().await?;
@@ -42,11 +42,11 @@ pub(crate) async fn run(command: Namespace, target: &Target, output: &mut Output
     }
 }
 
-/// What is bounded.
-const BOUNDS: [&str; 5] = ["topics", "publishes", "calls", "connections", "stored"];
+/// Display names of the quotas, in the order of `format_limits`.
+const BOUNDS/*=>LIMIT_NAMES*/: [&str; 5] = ["topics", "publishes", "calls", "connections", "stored"];
 
-/// The bounds, for a person.
-fn bounds(quota: &Quota) -> [String; 5] {
+/// Formats each limit for display. Zero means unlimited.
+fn bounds/*=>format_limits*/(quota: &Quota) -> [String; 5] {
     let shown = |value: u64, text: String| if value == 0 { "unlimited".to_owned() } else { text };
     let topics = quota.topics_max;
     let bytes = quota.publish_bytes_per_second;
@@ -60,7 +60,7 @@ fn bounds(quota: &Quota) -> [String; 5] {
     ]
 }
 
-fn object(quota: &Quota) -> Value {
+fn object/*=>quota_json*/(quota: &Quota) -> Value {
     json!({
         "namespace": quota.namespace, "topics_max": quota.topics_max,
         "publish_bytes_per_second": quota.publish_bytes_per_second, "calls_per_second": quota.calls_per_second,

@@ -1,4 +1,4 @@
-//! Prints results to stdout: text for people, and JSON or payloads for programs. A reader that goes away ends the command.
+//! Prints results to stdout: text for people, and JSON or payloads for programs. A closed pipe ends the command.
 //!
 //! Text always has its control characters escaped. JSON and payloads are exact, unless stdout is a terminal.
 
@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use super::failure::Failure;
 use super::terminal;
 
-/// Output is flushed when nothing came for this long.
-pub(super) const QUIET: Duration = Duration::from_millis(20);
+/// Streaming commands flush their output after being idle for this long.
+pub(super) const QUIET/*=>IDLE_FLUSH_DELAY*/: Duration = Duration::from_millis(20);
 
-/// How often it is looked whether anybody reads.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between checks for a closed stdout pipe.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(250);
 
 /// Formats a count with a regular noun: "1 replica", "3 replicas".
 pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
@@ -73,17 +73,17 @@ impl Output {
         if self.is_terminal { self.flush() } else { Ok(()) }
     }
 
-    /// Prints an object with `--json`, else lines of text.
-    pub(crate) fn say_lines(&mut self, object: &Value, lines: &[String]) -> Result<(), Failure> {
+    /// Prints `object` with `--json`, and `lines` otherwise.
+    pub(crate) fn say_lines/*=>print_result_lines*/(&mut self, object: &Value, lines: &[String]) -> Result<(), Failure> {
         if self.json { self.line(object) } else { lines.iter().try_for_each(|line| self.line(line)) }
     }
 
-    /// Prints an object with `--json`, else a sentence.
-    pub(crate) fn say(&mut self, object: &Value, sentence: impl std::fmt::Display) -> Result<(), Failure> {
+    /// Prints `object` with `--json`, and `sentence` otherwise.
+    pub(crate) fn say/*=>print_result*/(&mut self, object: &Value, sentence: impl std::fmt::Display) -> Result<(), Failure> {
         if self.json { self.line(object) } else { self.line(sentence) }
     }
 
-    /// Prints rows as a table. `columns`: their names.
+    /// Prints `rows` as a table under the headings in `columns`.
     pub(crate) fn table(&mut self, columns: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -98,34 +98,35 @@ impl Output {
         Ok(())
     }
 
-    /// Prints what this binary is.
+    /// Prints the version of this binary.
     pub(crate) fn version(&mut self) -> Result<(), Failure> {
         let version = env!("CARGO_PKG_VERSION");
         self.say(&json!({"version": version}), format_args!("weft {version}"))
     }
 
-    /// Writes out what is buffered.
+    /// Flushes buffered output.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.stdout.flush()?;
         self.dirty = false;
         Ok(())
     }
 
-    /// Resolves when whoever reads stdout has gone. A command that waits for something to print would not notice.
-    pub(crate) async fn reader_gone() {
+    /// Resolves when the read end of stdout is closed. Without this, an idle command would not notice until its next
+    /// write.
+    pub(crate) async fn reader_gone/*=>stdout_closed*/() {
         let stdout = io::stdout();
         loop {
-            // Errors of the descriptor itself are always told.
-            let mut asked = [PollFd::new(&stdout, PollFlags::empty())];
-            let polled = rustix::event::poll(&mut asked, Some(&Timespec::default()));
-            if polled.is_ok() && asked[0].revents().intersects(PollFlags::ERR) {
+            // `poll` reports `POLLERR` even if no events are requested.
+            let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+            let polled = rustix::event::poll(&mut fds, Some(&Timespec::default()));
+            if polled.is_ok() && fds[0].revents().intersects(PollFlags::ERR) {
                 return;
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Whether something is buffered.
+    /// Returns whether anything was written since the last flush.
     pub(crate) fn is_dirty(&self) -> bool {
         self.dirty
     }

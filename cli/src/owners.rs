@@ -1,4 +1,4 @@
-//! Tells whoever reads or publishes why nothing goes on: nobody owns it.
+//! Reports partitions without an owner when a read or publish stalls.
 
 use std::time::Duration;
 
@@ -7,72 +7,74 @@ use weft_sdk::{Client, TopicDescription};
 
 use super::failure::Failure;
 
-/// Silence before the owners are looked at, and between two looks.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// How long a reader that is to end waits for owners.
+/// How long an operation must stall before partition owners are checked, and the interval between checks.
+const LOOK_EVERY/*=>CHECK_INTERVAL*/: Duration = Duration::from_secs(2);
+/// How long a bounded read waits for a partition to get an owner.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The owners of what a command reads.
-pub(crate) struct Owners {
+/// Monitors the owners of the partitions that a command uses.
+pub(crate) struct Owners/*=>OwnerMonitor*/ {
     client: Client,
     topic: String,
     partition: Option<u32>,
-    /// It gives up after `TIMEOUT`.
-    ends: bool,
-    since: Option<Instant>,
+    /// Whether to fail after `TIMEOUT` without an owner, instead of waiting indefinitely.
+    ends/*=>fails_on_timeout*/: bool,
+    /// When a partition was first found without an owner. `None` while all have one.
+    since/*=>ownerless_since*/: Option<Instant>,
 }
 
 impl Owners {
-    /// Of all partitions of a topic, or of one; `ends`: whoever reads does not wait for ever.
-    pub(crate) fn new(client: &Client, topic: &str, partition: Option<u32>, ends: bool) -> Self {
-        Owners { client: client.clone(), topic: topic.to_owned(), partition, ends, since: None }
+    /// Monitors `partition`, or all partitions of `topic` if it is `None`.
+    pub(crate) fn new(client: &Client, topic: &str, partition: Option<u32>, fails_on_timeout: bool) -> Self {
+        Owners { client: client.clone(), topic: topic.to_owned(), partition, ends: fails_on_timeout, since: None }
     }
 
-    /// Waits; while that is long, looks at the owners and says if there are none.
+    /// Awaits `operation`. While it stalls, checks the partition owners periodically and warns on stderr if any is
+    /// missing.
     ///
     /// # Errors
-    /// `NO_OWNER` for a reader that ends, after 10 s without one.
-    pub(crate) async fn wait<T>(&mut self, wanted: impl Future<Output = T>) -> Result<T, Failure> {
-        tokio::pin!(wanted);
+    /// With `fails_on_timeout`, fails with `NO_OWNER` after 10 s without an owner.
+    pub(crate) async fn wait<T>(&mut self, operation: impl Future<Output = T>) -> Result<T, Failure> {
+        tokio::pin!(operation);
         loop {
             tokio::select! {
                 biased;
-                done = &mut wanted => return Ok(done),
+                done = &mut operation => return Ok(done),
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
             let topics = self.client.topics();
-            // What is wanted goes on meanwhile.
+            // Keep polling the operation during the check.
             tokio::select! {
                 biased;
-                done = &mut wanted => return Ok(done),
+                done = &mut operation => return Ok(done),
                 described = topics.describe(&self.topic) => self.judge(described.ok())?,
             }
         }
     }
 
-    fn judge(&mut self, described: Option<TopicDescription>) -> Result<(), Failure> {
-        let Some(why) = described.and_then(|described| ownerless(&described, self.partition)) else {
+    fn judge/*=>check_owners*/(&mut self, described: Option<TopicDescription>) -> Result<(), Failure> {
+        let Some(reason) = described.and_then(|described| ownerless(&described, self.partition)) else {
             self.since = None;
             return Ok(());
         };
         let first = self.since.is_none();
-        let waits = self.since.get_or_insert_with(Instant::now).elapsed() + LOOK_EVERY;
-        if self.ends && waits >= TIMEOUT {
-            return Err(Failure::no_owner(why));
+        let waited = self.since.get_or_insert_with(Instant::now).elapsed() + LOOK_EVERY;
+        if self.ends && waited >= TIMEOUT {
+            return Err(Failure::no_owner(reason));
         }
         if first && !super::wants_json() {
-            eprintln!("weft: waiting: {why}");
+            eprintln!("weft: waiting: {reason}");
         }
         Ok(())
     }
 }
 
-/// Which partitions have no owner that answers, if some have none. One that has lost its majority may still hold itself for the
-/// owner, and says nothing of its events.
-fn ownerless(described: &TopicDescription, wanted: Option<u32>) -> Option<String> {
-    let asked = described.partitions.iter().filter(|it| wanted.is_none_or(|wanted| wanted == it.partition));
-    let silent = |it: &&weft_sdk::PartitionDescription| it.owner.is_empty() || it.end_offset.is_none();
-    let without: Vec<String> = asked.filter(silent).map(|it| it.partition.to_string()).collect();
+/// Returns a message that lists the partitions without a reachable owner, if there are any. A node that has lost its
+/// quorum may still claim ownership, but reports no end offset.
+fn ownerless/*=>describe_ownerless*/(described: &TopicDescription, wanted: Option<u32>) -> Option<String> {
+    let selected = described.partitions.iter().filter(|it| wanted.is_none_or(|wanted| wanted == it.partition));
+    let is_ownerless = |it: &&weft_sdk::PartitionDescription| it.owner.is_empty() || it.end_offset.is_none();
+    let without: Vec<String> = selected.filter(is_ownerless).map(|it| it.partition.to_string()).collect();
     let name = described.topic.as_ref().map_or("", |topic| &topic.name);
     (!without.is_empty()).then(|| {
         format!(
@@ -91,7 +93,7 @@ mod tests {
 
     #[test]
     fn partitions_without_an_owner_are_named() {
-        let place = |partition, owner: &str| PartitionDescription {
+        let description = |partition, owner: &str| PartitionDescription {
             partition,
             owner: owner.into(),
             end_offset: (partition < 3).then_some(7),
@@ -99,7 +101,7 @@ mod tests {
         };
         let described = TopicDescription {
             topic: Some(Topic { name: "t".into(), ..Default::default() }),
-            partitions: vec![place(0, "n1"), place(1, ""), place(2, ""), place(3, "n1")],
+            partitions: vec![description(0, "n1"), description(1, ""), description(2, ""), description(3, "n1")],
             ..Default::default()
         };
         assert!(

@@ -1,7 +1,8 @@
-//! `weft pre-stop`: what a pod of the Helm chart does before it ends.
+//! `weft pre-stop`: the preStop hook of the Helm chart's pods.
 //!
-//! However a StatefulSet is made smaller (`helm upgrade`, `helm rollback`, `kubectl scale`, Argo CD), its last pods are told to
-//! end. What they hold must be with others first, and only here is there the time for it.
+//! Every way of scaling down a StatefulSet (`helm upgrade`, `helm rollback`, `kubectl scale`, Argo CD) terminates its
+//! last pods. Their replicas must move to other nodes first, and this hook is the only point at which there is time for
+//! that.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use super::scaling::held;
 use super::server::Target;
 use weft_node::StatefulSetPod;
 
-/// Between two looks at what the node still holds, and whether it is to go at all.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often Kubernetes is asked whether the pod goes for good, before it is taken for one that comes back.
-const TRIES: u32 = 3;
+/// Interval between checks of the drain's progress and of the StatefulSet's size.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_secs(1);
+/// Attempts to read the StatefulSet's size. If all fail, the pod is assumed to be restarting and is not drained.
+const TRIES/*=>ATTEMPTS_MAX*/: u32 = 3;
 
 pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
@@ -41,9 +42,11 @@ pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mu
     })
 }
 
-/// Drains and removes a node; false if its StatefulSet has a place for it again. Whatever is in the way is waited for: the pod's
-/// grace period ends it, and then its volume still has what it held.
-async fn leave(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
+/// Drains and removes a node. Returns false if the StatefulSet was scaled back up in the meantime.
+///
+/// Errors are retried indefinitely. The pod's grace period bounds the wait, and if it expires, the data is still on the
+/// pod's volume.
+async fn leave/*=>drain_and_remove*/(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
     let cluster = client.cluster();
     loop {
         if let Ok(false) = set.is_scaled_away().await {
@@ -61,10 +64,10 @@ async fn leave(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
     }
 }
 
-/// Does what can be done now; true once the node is out of the cluster.
+/// Takes the next step toward removing the node. Returns true once it has left the cluster.
 async fn step(set: &StatefulSetPod, node: &str, cluster: &Cluster) -> Result<bool, weft_sdk::Error> {
     let members = cluster.members().await?;
-    // All that go at once, so that none of them gets what another gives away.
+    // Drain all departing nodes together, so that replicas do not move from one of them to another.
     for member in members.iter().filter(|member| !member.draining && set.is_removed_with(&member.name)) {
         cluster.drain(&member.name).await?;
     }

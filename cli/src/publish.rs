@@ -21,10 +21,10 @@ use super::owners::Owners;
 use super::schedule::date;
 use super::server::Target;
 
-/// Receipts waited for with `--json`; the input is read no further meanwhile.
+/// Maximum number of outstanding receipts with `--json`. Reading the input pauses at this limit.
 const RECEIPTS_WAITING_MAX: usize = 65_536;
-/// A person is told what a publish waits for after this.
-const TELL_WAITS_AFTER: Duration = Duration::from_secs(1);
+/// Interval between checks for a publish that is stuck retrying.
+const TELL_WAITS_AFTER/*=>RETRY_REPORT_INTERVAL*/: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) -> Result<(), Failure> {
     // With `--json`, programs parse all of stderr as one error object.
@@ -52,7 +52,7 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         ttl_s: publish.ttl.map_or(0, |ttl| u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1)),
         deliver_at_ms: publish.deliver_at.or(delayed).unwrap_or(0),
     };
-    // Files are looked at before the cluster is: a wrong name is told at once.
+    // Read the file before connecting, so that a wrong path is reported immediately.
     let single = single(&publish, &defaults)?;
     let client = target.connect_within(timeout).await?;
     let expected = publish.if_offset.map(Expected::Offset).or(publish.if_absent.then_some(Expected::Absent(true)));
@@ -115,7 +115,7 @@ async fn json_schema(client: &Client, topic: &str) -> Option<Value> {
     }
 }
 
-/// What `--header NAME=VALUE` says.
+/// Parses `--header NAME=VALUE` arguments.
 pub(super) fn headers(pairs: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let split = |pair: &String| {
         let (name, value) = pair.split_once('=').ok_or_else(|| format!("--header {pair}: expected NAME=VALUE"))?;
@@ -124,8 +124,8 @@ pub(super) fn headers(pairs: &[String]) -> Result<Vec<(String, String)>, Failure
     pairs.iter().map(split).collect::<Result<_, String>>().map_err(Failure::invalid)
 }
 
-/// The event of `--data` or `--file`.
-fn single(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failure> {
+/// Builds the event for `--data` or `--file`. Returns `None` if neither was given.
+fn single/*=>single_event*/(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failure> {
     let data = match (&publish.data, &publish.file) {
         (Some(data), _) => Bytes::from(data.clone()),
         (None, Some(path)) => {
@@ -140,8 +140,8 @@ fn single(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failu
     Ok(Some(Event { key, id: publish.id.clone().unwrap_or_default(), data, ..defaults.event() }))
 }
 
-/// What a group has come to, for a person.
-fn outcome(handled: &Handled) -> String {
+/// Describes how a consumer group handled the event.
+fn outcome/*=>describe_outcome*/(handled: &Handled) -> String {
     let Handled { group, reason, result, .. } = handled;
     match handled.outcome() {
         HandledAs::Acked if !reason.is_empty() => format!("group {group} handled the event; {reason}"),
@@ -158,7 +158,7 @@ fn outcome_name(handled: &Handled) -> String {
 }
 
 /// Publishes the event of `--if-offset` or `--if-absent`.
-async fn conditional(
+async fn conditional/*=>publish_conditional*/(
     client: &Client,
     publish: &Publish,
     event: Event,
@@ -182,14 +182,14 @@ async fn conditional(
     print_receipt(&event, receipt, ack == Ack::Handled, output)
 }
 
-async fn one(producer: &Producer, event: Event, waits: bool, output: &mut Output) -> Result<(), Failure> {
+async fn one/*=>publish_one*/(producer: &Producer, event: Event, awaits_handled: bool, output: &mut Output) -> Result<(), Failure> {
     let receipt = producer.send(event.clone()).await?.await?;
     producer.close().await?;
-    print_receipt(&event, receipt, waits, output)
+    print_receipt(&event, receipt, awaits_handled, output)
 }
 
-/// Prints the receipt of a single event. `waits` is true with `--ack handled`.
-fn print_receipt(event: &Event, receipt: EventReceipt, waits: bool, output: &mut Output) -> Result<(), Failure> {
+/// Prints the receipt of a single event. `awaits_handled` is true with `--ack handled`.
+fn print_receipt(event: &Event, receipt: EventReceipt, awaits_handled: bool, output: &mut Output) -> Result<(), Failure> {
     let Event { key, deliver_at_ms, .. } = event;
     if let Some(ticket) = receipt.ticket {
         let sentence =
@@ -207,7 +207,7 @@ fn print_receipt(event: &Event, receipt: EventReceipt, waits: bool, output: &mut
     match receipt.batch.ack() {
         Ack::Handled if receipt.handled.is_empty() => sentence += "; the topic has no group to handle it",
         Ack::Handled => {}
-        _ if waits => sentence += "; NOT handled by all groups yet",
+        _ if awaits_handled => sentence += "; NOT handled by all groups yet",
         _ => {}
     }
     let outcomes = receipt.handled.iter().filter(|_| receipt.batch.ack() == Ack::Handled).map(outcome);
@@ -215,8 +215,8 @@ fn print_receipt(event: &Event, receipt: EventReceipt, waits: bool, output: &mut
     output.say_lines(&line(1, key, &Ok(receipt)), &lines)
 }
 
-/// One line of `--json`.
-fn line(row: u64, key: &[u8], result: &Result<EventReceipt, weft_sdk::Error>) -> Value {
+/// Builds the `--json` output line for one event.
+fn line/*=>receipt_json*/(row: u64, key: &[u8], result: &Result<EventReceipt, weft_sdk::Error>) -> Value {
     let mut object = Map::new();
     object.insert("row".into(), row.into());
     encode::put(&mut object, "key", key);
@@ -260,16 +260,16 @@ fn line(row: u64, key: &[u8], result: &Result<EventReceipt, weft_sdk::Error>) ->
     Value::Object(object)
 }
 
-/// Receipts on their way, in the order of the input.
-struct Receipts {
+/// Outstanding receipts, in input order.
+struct Receipts/*=>PendingReceipts*/ {
     waiting: VecDeque<(u64, Bytes, Pending)>,
 }
 
 impl Receipts {
-    /// Prints what has come, and waits while there are more than `left`.
-    async fn print(&mut self, left: usize, output: &mut Output) -> Result<(), Failure> {
+    /// Prints the receipts that have arrived, in order. Waits for more while over `pending_max` are outstanding.
+    async fn print(&mut self, pending_max: usize, output: &mut Output) -> Result<(), Failure> {
         loop {
-            let full = self.waiting.len() > left;
+            let full = self.waiting.len() > pending_max;
             let Some((row, key, pending)) = self.waiting.front_mut() else { return Ok(()) };
             let result = if full { Some(pending.await) } else { pending.now_or_never() };
             let Some(result) = result else { return Ok(()) };
@@ -279,27 +279,27 @@ impl Receipts {
     }
 }
 
-/// What became of an input.
+/// The result of sending an input's rows to the producer.
 struct InputSummary {
     /// Events handed to the producer.
     count: u64,
     interrupted: bool,
-    bad: Option<InputError>,
+    bad/*=>error*/: Option<InputError>,
 }
 
-async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -> Result<(), Failure> {
+async fn many/*=>publish_many*/(producer: &Producer, mut rows: input::Rows, output: &mut Output) -> Result<(), Failure> {
     let started = Instant::now();
     let progress = progress(output.json);
     let mut receipts = Receipts { waiting: VecDeque::new() };
-    let taken = take(producer, &mut rows, &mut receipts, &progress, output).await?;
+    let sent = take(producer, &mut rows, &mut receipts, &progress, output).await?;
     drop(rows);
-    // What was taken is finished even after Ctrl-C; a second one ends the process at once.
+    // After Ctrl-C, still wait for the events already sent to the producer. A second Ctrl-C exits immediately.
     let closing = async {
         let closed = producer.close().await;
         receipts.print(0, output).await?;
         Ok::<_, Failure>(closed)
     };
-    let closed = if taken.interrupted {
+    let closed = if sent.interrupted {
         tokio::select! { closed = closing => closed?, _ = tokio::signal::ctrl_c() => return Err(Failure::failed("interrupted twice")) }
     } else {
         closing.await?
@@ -307,11 +307,11 @@ async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -
     progress.finish_and_clear();
     let published = producer.published();
     if let Err(error) = closed {
-        return Err(Failure::from(error).and(&tally(&published, taken.count)));
+        return Err(Failure::from(error).and(&tally(&published, sent.count)));
     }
     let events = published.events;
     let seconds = started.elapsed().as_secs_f64();
-    if let Some(InputError { row, failure }) = taken.bad {
+    if let Some(InputError { row, failure }) = sent.bad {
         let before = format!("published {} before the error", plural(events, "event"));
         return Err(match row {
             None if events == 0 => failure.and("nothing was published"),
@@ -327,14 +327,14 @@ async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -
         plural(events, "event"),
         events as f64 / seconds.max(1e-9)
     );
-    if taken.interrupted {
+    if sent.interrupted {
         return Err(Failure::failed(format!("interrupted: {summary}")));
     }
     if output.json { Ok(()) } else { output.line(summary) }
 }
 
-/// What became of `count` events, of which some failed.
-fn tally(published: &Published, count: u64) -> String {
+/// Summarizes the results of `count` events, some of which failed.
+fn tally/*=>summarize_failures*/(published: &Published, count: u64) -> String {
     let Published { events, failed, unknown } = published;
     let mut text = format!("published {events} of {}", plural(count, "event"));
     if *failed > 0 {
@@ -346,24 +346,24 @@ fn tally(published: &Published, count: u64) -> String {
     text + "; use --json to see the result of each event"
 }
 
-/// Hands rows to the producer until they end, one is bad, a publish fails, or a person has had enough.
-async fn take(
+/// Sends rows to the producer until the input ends, a row is invalid, a publish fails or the user presses Ctrl-C.
+async fn take/*=>send_rows*/(
     producer: &Producer,
     rows: &mut input::Rows,
     receipts: &mut Receipts,
     progress: &ProgressBar,
     output: &mut Output,
 ) -> Result<InputSummary, Failure> {
-    let mut taken = InputSummary { count: 0, interrupted: false, bad: None };
+    let mut summary = InputSummary { count: 0, interrupted: false, bad: None };
     let stop = tokio::signal::ctrl_c();
     tokio::pin!(stop);
     loop {
         let chunk = tokio::select! {
             biased;
-            _ = &mut stop => { taken.interrupted = true; return Ok(taken); }
-            // Its topic was deleted, for one: closing says so. No row is waited for any more.
-            _ = producer.ended() => return Ok(taken),
-            // Whoever feeds rows one by one reads each receipt before the input ends.
+            _ = &mut stop => { summary.interrupted = true; return Ok(summary); }
+            // The producer failed permanently, for example because its topic was deleted. `close` returns the error.
+            _ = producer.ended() => return Ok(summary),
+            // Flush when idle: a program that feeds rows one at a time expects each receipt before it closes the input.
             () = tokio::time::sleep(QUIET), if !receipts.waiting.is_empty() || output.is_dirty() => {
                 receipts.print(RECEIPTS_WAITING_MAX, output).await?;
                 output.flush()?;
@@ -371,8 +371,8 @@ async fn take(
             }
             chunk = rows.recv() => match chunk {
                 Some(Ok(chunk)) => chunk,
-                Some(Err(bad)) => { taken.bad = Some(bad); return Ok(taken); }
-                None => return Ok(taken),
+                Some(Err(bad)) => { summary.bad = Some(bad); return Ok(summary); }
+                None => return Ok(summary),
             },
         };
         for Row { number, event } in chunk {
@@ -385,41 +385,42 @@ async fn take(
             };
             if let Err(error) = sent {
                 if producer.ended().now_or_never().is_some() {
-                    return Ok(taken);
+                    return Ok(summary);
                 }
                 let failure = Failure::from(error).context(&format!("row {number}"));
-                taken.bad = Some(InputError { row: Some(number), failure });
-                return Ok(taken);
+                summary.bad = Some(InputError { row: Some(number), failure });
+                return Ok(summary);
             }
-            taken.count += 1;
+            summary.count += 1;
         }
-        // Closing says what it was. With --json each row says so itself.
+        // Stop at the first failure, which `close` returns. With `--json`, continue, because each row reports its own
+        // result.
         if !output.json && producer.failure().is_some() {
-            return Ok(taken);
+            return Ok(summary);
         }
-        progress.set_position(taken.count);
+        progress.set_position(summary.count);
         receipts.print(RECEIPTS_WAITING_MAX, output).await?;
     }
 }
 
-/// Tells a person on stderr what a publish waits for, once it has waited a while. Never ends.
-async fn tell_waits(producer: &Producer, timeout: Duration, json: bool) {
-    let mut seen = None;
-    let mut told = None;
+/// Warns on stderr when the producer keeps retrying because of the same error. Never returns.
+async fn tell_waits/*=>report_retries*/(producer: &Producer, timeout: Duration, json: bool) {
+    let mut previous = None;
+    let mut reported = None;
     loop {
         tokio::time::sleep(TELL_WAITS_AFTER).await;
-        let waits = producer.waits_for();
-        let code = waits.as_ref().map(weft_sdk::Error::code);
-        // A failover is over sooner than this.
-        if let Some(error) = waits.filter(|_| code == seen && code != told && !json) {
+        let retry_error = producer.waits_for();
+        let code = retry_error.as_ref().map(weft_sdk::Error::code);
+        // Report only an error seen at two consecutive checks. A normal failover is shorter than that.
+        if let Some(error) = retry_error.filter(|_| code == previous && code != reported && !json) {
             eprintln!("weft: retrying for up to {timeout:?}: {error}");
-            told = code;
+            reported = code;
         }
-        seen = code;
+        previous = code;
     }
 }
 
-/// A counter on stderr, if a person looks at it.
+/// Creates a progress counter on stderr. It is hidden with `--json` or if stderr is not a terminal.
 fn progress(json: bool) -> ProgressBar {
     if json || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

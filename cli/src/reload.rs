@@ -1,4 +1,5 @@
-//! SIGHUP: the configuration is read again. What may change while a node runs does; the log names the rest.
+//! Reloads the configuration on SIGHUP. Applies the keys that can change at run time, and logs those that need a
+//! restart.
 
 use std::sync::Arc;
 
@@ -13,31 +14,31 @@ use super::supervisor::Supervisor;
 use weft_node::LogLevels;
 use weft_node::config::Config;
 
-/// The one key that is changed in place. Certificates have no key of their own: their files are read again.
-const LIVE: &str = "log.filter";
+/// The only key that can change at run time. Certificates are reloaded from their files, which needs no key to change.
+const LIVE/*=>RELOADABLE_KEY*/: &str = "log.filter";
 
-/// What a SIGHUP works on.
+/// The state that the SIGHUP handler needs.
 pub(super) struct Reload {
-    /// What `weft start` was given.
+    /// The arguments of `weft start`.
     pub(super) start: Start,
-    /// What is in force.
+    /// The configuration in effect.
     pub(super) config: Config,
     pub(super) levels: LogLevels,
-    /// Has the certificates' files looked at.
-    pub(super) look: Arc<Notify>,
+    /// Triggers a reload of the certificate files.
+    pub(super) look/*=>reload_certificates*/: Arc<Notify>,
     pub(super) supervisor: Supervisor,
 }
 
 impl Reload {
-    /// Minds `hangups` for as long as the process lives.
-    pub(super) async fn mind(mut self, mut hangups: Signal) {
+    /// Reloads the configuration on every SIGHUP, for the life of the process.
+    pub(super) async fn mind/*=>run*/(mut self, mut hangups: Signal) {
         let supervisor = self.supervisor.clone();
         while hangups.recv().await.is_some() {
             supervisor.around_reload(self.once()).await;
         }
     }
 
-    async fn once(&mut self) {
+    async fn once/*=>reload_once*/(&mut self) {
         let start = self.start.clone();
         let read = tokio::task::spawn_blocking(move || config::examine(&start).map(|Examined { config, .. }| config));
         match read.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string()))) {
@@ -48,10 +49,10 @@ impl Reload {
         }
     }
 
-    fn take(&mut self, new: &Config) {
+    fn take/*=>apply*/(&mut self, new: &Config) {
         self.look.notify_waiters();
         let changed = changed(&self.config, new);
-        let (live, waiting): (Vec<String>, Vec<String>) = changed.into_iter().partition(|key| key == LIVE);
+        let (live, needs_restart): (Vec<String>, Vec<String>) = changed.into_iter().partition(|key| key == LIVE);
         if !live.is_empty() {
             match self.levels.set(&new.log.filter) {
                 Ok(()) => self.config.log.filter.clone_from(&new.log.filter),
@@ -63,13 +64,13 @@ impl Reload {
             "SIGHUP: reloading certificate files; log.filter is {}",
             if live.is_empty() { "unchanged" } else { "updated" },
         );
-        if !waiting.is_empty() {
-            tracing::warn!(keys = waiting.join(", "), "SIGHUP: these changed keys take effect only after a restart");
+        if !needs_restart.is_empty() {
+            tracing::warn!(keys = needs_restart.join(", "), "SIGHUP: these changed keys take effect only after a restart");
         }
     }
 }
 
-/// The keys whose values differ, as `link.mtu`.
+/// Returns the dotted paths of the keys whose values differ, such as `link.mtu`.
 fn changed(old: &Config, new: &Config) -> Vec<String> {
     let value = |config: &Config| serde_json::to_value(config).unwrap_or_default();
     let mut keys = Vec::new();

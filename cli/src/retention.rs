@@ -1,4 +1,4 @@
-//! When a topic's events go, as `weft topic` takes and tells it.
+//! Converts and formats a topic's retention settings for `weft topic`.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use super::args::RetentionFlags;
 use super::failure::Failure;
 use super::output::plural;
 
-/// What the flags ask for; what is not named is absent.
-pub(super) fn of(flags: RetentionFlags) -> Retention {
+/// Converts the flags to a `Retention`. Flags that were not given stay `None`.
+pub(super) fn of/*=>from_flags*/(flags: RetentionFlags) -> Retention {
     Retention {
         age_ms: flags.age,
         partition_bytes: flags.bytes,
@@ -30,7 +30,7 @@ pub(super) fn json(topic: &Topic) -> Value {
     })
 }
 
-/// What a topic does with its events, as the rest of a sentence.
+/// Describes a topic's retention as a verb phrase, such as "keeps all events".
 pub(super) fn text(topic: &Topic) -> String {
     let retention = topic.retention.unwrap_or_default();
     let time = |ms| humantime::format_duration(Duration::from_millis(ms));
@@ -47,7 +47,7 @@ pub(super) fn text(topic: &Topic) -> String {
     if limits.is_empty() { "keeps all events".to_owned() } else { format!("deletes events {}", limits.join(", or ")) }
 }
 
-/// Tells a person which groups may miss events: those that go by age or size do not wait for groups.
+/// Warns on stderr about consumer groups that may miss events, because retention by age or size does not wait for them.
 pub(super) async fn warn(client: &Client, topic: &Topic) -> Result<(), Failure> {
     let retention = topic.retention.unwrap_or_default();
     if (retention.age_ms(), retention.partition_bytes()) == (0, 0) {
@@ -77,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_says_when_its_events_go() {
-        let told = |age_ms, partition_bytes, acked| {
+    fn describes_retention_settings() {
+        let describe = |age_ms, partition_bytes, acked| {
             let retention = Some(Retention { age_ms, partition_bytes, acked, ..Retention::default() });
             text(&Topic { retention, ..Topic::default() })
         };
         assert_eq!(text(&Topic::default()), "keeps all events");
-        assert_eq!(told(Some(7 * 86_400_000), None, None), "deletes events after 7days");
-        let all = told(Some(3_600_000), Some(10 << 30), Some(true));
+        assert_eq!(describe(Some(7 * 86_400_000), None, None), "deletes events after 7days");
+        let all = describe(Some(3_600_000), Some(10 << 30), Some(true));
         assert!(all.starts_with("deletes events after 1h, or when their partition exceeds 10"), "{all}");
         assert!(all.ends_with(", or once all groups have handled them"), "{all}");
         let newest = Retention { compacted: Some(true), compact_after_ms: Some(60_000), ..Retention::default() };
@@ -93,13 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_is_behind_is_named() {
+    fn warns_about_lagging_group() {
         let behind = |lag| GroupDescription {
             name: "billing".into(),
             cursors: vec![GroupCursor { lag, ..GroupCursor::default() }],
             ..GroupDescription::default()
         };
         assert_eq!(warning(&behind(0)), None);
-        assert!(warning(&behind(7)).is_some_and(|told| told.contains("group billing has 7 unacked events")));
+        assert!(warning(&behind(7)).is_some_and(|message| message.contains("group billing has 7 unacked events")));
     }
 }

@@ -1,4 +1,4 @@
-//! `weft cluster drain`, `remove`, `replace`, `rebalance` and `upgrade`: nodes come and go.
+//! `weft cluster drain`, `remove`, `replace`, `rebalance` and `upgrade`.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -13,11 +13,11 @@ use super::args::Upgrade;
 use super::failure::Failure;
 use super::output::{Output, plural};
 
-/// Between two looks at what moves.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// Nothing moves any more when nothing was seen to for so long: plans are made twice a second.
-const STILL_AFTER: Duration = Duration::from_secs(2);
-/// If nothing has moved for so long, it is said what is wrong with the cluster.
+/// Interval between progress checks.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(300);
+/// Rebalancing is considered complete after this long without a move. The cluster plans moves twice a second.
+const STILL_AFTER/*=>SETTLE_TIME*/: Duration = Duration::from_secs(2);
+/// A drain that makes no progress for this long prints the cluster's problems.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// `weft cluster drain`.
@@ -89,11 +89,11 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         let text = format!("transferring the leadership of {}", plural(leaders, "shard"));
         return output.say(&json!({"leaders_moved": leaders}), text);
     }
-    let mut seen: BTreeMap<u32, Shard> = BTreeMap::new();
-    let mut still = Instant::now();
+    let mut previous: BTreeMap<u32, Shard> = BTreeMap::new();
+    let mut last_move = Instant::now();
     let bar = bar(output.json);
-    let mut most = 0;
-    while still.elapsed() < STILL_AFTER {
+    let mut total = 0;
+    while last_move.elapsed() < STILL_AFTER {
         let members = cluster.members().await?;
         let up = |name: &str| members.iter().any(|member| member.name == name && is_up(member));
         let moves =
@@ -101,20 +101,20 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         let shards = cluster.shards().await?;
         let left = shards.iter().filter(moves).count() as u64;
         if left > 0 {
-            still = Instant::now();
+            last_move = Instant::now();
         }
-        most = most.max(left);
-        bar.set_length(most);
-        bar.set_position(most - left);
+        total = total.max(left);
+        bar.set_length(total);
+        bar.set_position(total - left);
         bar.set_message(format!("{} still moving or changing leader", plural(left, "shard")));
         bar.suspend(|| {
             for shard in shards {
-                if let Some(before) = seen.get(&shard.shard) {
+                if let Some(before) = previous.get(&shard.shard) {
                     show(before, &shard, output)?;
                 } else if !shard.moving.is_empty() {
                     show(&Shard { moving: Vec::new(), ..shard.clone() }, &shard, output)?;
                 }
-                seen.insert(shard.shard, shard);
+                previous.insert(shard.shard, shard);
             }
             output.flush()
         })?;
@@ -124,8 +124,8 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
     output.say(&json!({"event": "done"}), "rebalancing is complete")
 }
 
-/// Prints what has changed with a shard.
-fn show(before: &Shard, now: &Shard, output: &mut Output) -> Result<(), Failure> {
+/// Prints the changes to a shard's replicas and leader between two polls.
+fn show/*=>print_shard_changes*/(before: &Shard, now: &Shard, output: &mut Output) -> Result<(), Failure> {
     let shard = now.shard;
     if now.moving != before.moving && !now.moving.is_empty() {
         let (go, come): (Vec<_>, Vec<_>) = now.moving.iter().cloned().partition(|node| now.replicas.contains(node));
@@ -191,36 +191,36 @@ async fn member(cluster: &Cluster, name: &str) -> Result<Option<Member>, Failure
     Ok(cluster.members().await?.into_iter().find(|member| member.name == name))
 }
 
-/// What a member still holds, in things that move one by one.
-pub(super) fn held(member: &Member) -> u64 {
+/// Counts a member's assignments: shard replicas, service instances and its registry vote.
+pub(super) fn held/*=>assignment_count*/(member: &Member) -> u64 {
     u64::from(member.replicas) + u64::from(member.instances) + u64::from(member.voter)
 }
 
-/// Waits until a node holds nothing any more, with a bar for a person; returns how much it was.
+/// Waits until a node has no assignments, showing a progress bar. Returns the highest number of assignments seen.
 ///
 /// # Errors
-/// `DEADLINE` after `timeout`; the node is drained all the same.
-async fn drained(cluster: &Cluster, node: &str, timeout: Option<Duration>, json: bool) -> Result<u64, Failure> {
+/// Fails with `DEADLINE` after `timeout`. The drain continues in the cluster.
+async fn drained/*=>wait_until_drained*/(cluster: &Cluster, node: &str, timeout: Option<Duration>, json: bool) -> Result<u64, Failure> {
     let bar = bar(json);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut moved_last = Instant::now();
-    let mut told = String::new();
-    let mut most = 0;
+    let mut reported = String::new();
+    let mut total = 0;
     let mut last = u64::MAX;
     loop {
-        // Removed by somebody else: all that it held is with others.
-        let Some(member) = member(cluster, node).await? else { return Ok(most) };
+        // Another client removed the node, so all of its assignments have moved.
+        let Some(member) = member(cluster, node).await? else { return Ok(total) };
         if !member.draining && member.successor.is_empty() {
             return Err(Failure::failed(format!("the drain of node {node} was cancelled by another client")));
         }
         let left = held(&member);
-        most = most.max(left);
+        total = total.max(left);
         if member.draining && left == 0 {
             bar.finish_and_clear();
-            return Ok(most);
+            return Ok(total);
         }
-        bar.set_length(most);
-        bar.set_position(most - left);
+        bar.set_length(total);
+        bar.set_position(total - left);
         bar.set_message(match member.draining {
             true => format!(
                 "{} and {} left on {node}",
@@ -233,26 +233,26 @@ async fn drained(cluster: &Cluster, node: &str, timeout: Option<Duration>, json:
             moved_last = Instant::now();
         }
         if moved_last.elapsed() > STUCK_AFTER && !json {
-            let why = match member.draining {
+            let reason = match member.draining {
                 true => cluster.status().await?.problems.join("; "),
                 false => format!("node {} has not joined the cluster yet; start it", member.successor),
             };
-            if !why.is_empty() && why != told {
-                bar.suspend(|| eprintln!("weft: waiting: {why}"));
-                told = why;
+            if !reason.is_empty() && reason != reported {
+                bar.suspend(|| eprintln!("weft: waiting: {reason}"));
+                reported = reason;
             }
         }
-        if timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+        if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
             bar.finish_and_clear();
             let late = Failure::late(&format!("node {node} was not drained"), timeout.unwrap_or_default());
-            return Err(late.and(&format!("the drain continues, with {left} of {} left", plural(most, "assignment"))));
+            return Err(late.and(&format!("the drain continues, with {left} of {} left", plural(total, "assignment"))));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// A bar on stderr, if a person looks at it.
-fn bar(json: bool) -> ProgressBar {
+/// Creates a progress bar on stderr. It is hidden with `--json` or if stderr is not a terminal.
+fn bar/*=>progress_bar*/(json: bool) -> ProgressBar {
     if json || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

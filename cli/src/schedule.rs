@@ -43,13 +43,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let receipt = schedules.fire(&name).await?;
             let partition = receipt.partition;
             let offset = receipt.offset();
-            let told = json!({"partition": partition, "offset": offset, "epoch": receipt.epoch});
-            output.say(&told, format_args!("published to partition {partition} at offset {offset}"))
+            let fields = json!({"partition": partition, "offset": offset, "epoch": receipt.epoch});
+            output.say(&fields, format_args!("published to partition {partition} at offset {offset}"))
         }
     }
 }
 
-fn of(create: CreateSchedule) -> Result<Schedule, Failure> {
+fn of/*=>build_schedule*/(create: CreateSchedule) -> Result<Schedule, Failure> {
     let when = match (create.cron, create.every, create.at) {
         (Some(expression), ..) => {
             schedule::When::Cron(Cron { expression, time_zone: create.time_zone.unwrap_or_default() })
@@ -83,8 +83,8 @@ fn of(create: CreateSchedule) -> Result<Schedule, Failure> {
     })
 }
 
-/// What a person is told of a schedule whose one time was over when it was created.
-fn past(schedule: &Schedule) -> Option<String> {
+/// Returns a warning if a one-time schedule was created with a time in the past.
+fn past/*=>past_time_warning*/(schedule: &Schedule) -> Option<String> {
     match schedule.when {
         Some(schedule::When::AtMs(at)) if at < schedule.created_ms => {
             Some(format!("{} is in the past, so the schedule fires immediately unless --catch-up is none", date(at)))
@@ -93,14 +93,14 @@ fn past(schedule: &Schedule) -> Option<String> {
     }
 }
 
-/// A time, in UTC.
-pub(super) fn date(ms: i64) -> String {
+/// Formats Unix milliseconds as an RFC 3339 timestamp in UTC.
+pub(super) fn date/*=>format_time*/(ms: i64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// When it fires, as the end of a sentence.
-fn when(schedule: &Schedule) -> String {
+/// Describes when a schedule fires, such as "every 30s".
+fn when/*=>describe_timing*/(schedule: &Schedule) -> String {
     match &schedule.when {
         Some(schedule::When::Cron(Cron { expression, time_zone })) => {
             let zone = if time_zone.is_empty() { "UTC" } else { time_zone };
@@ -114,7 +114,7 @@ fn when(schedule: &Schedule) -> String {
     }
 }
 
-fn object(schedule: &Schedule) -> Value {
+fn object/*=>schedule_json*/(schedule: &Schedule) -> Value {
     let mut object = json!({
         "name": schedule.name, "topic": schedule.topic, "paused": schedule.paused, "created_ms": schedule.created_ms,
         "catch_up": match schedule.catch_up() {
@@ -153,12 +153,12 @@ fn describe(description: &ScheduleDescription, output: &mut Output) -> Result<()
     let ScheduleDescription { schedule, partition, next_ms, ticks, last_ms } = description;
     let schedule = schedule.clone().unwrap_or_default();
     if output.json {
-        let mut told = object(&schedule);
-        told["partition"] = json!(partition);
-        told["next_ms"] = json!(next_ms);
-        told["ticks"] = json!(ticks);
-        told["last_ms"] = json!(last_ms);
-        return output.line(told);
+        let mut fields = object(&schedule);
+        fields["partition"] = json!(partition);
+        fields["next_ms"] = json!(next_ms);
+        fields["ticks"] = json!(ticks);
+        fields["last_ms"] = json!(last_ms);
+        return output.line(fields);
     }
     output.line(format_args!(
         "{} publishes to {} {}, {}",
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_event_has_the_headers_that_are_given() {
+    fn scheduled_event_carries_headers() {
         let create = |header: &str| CreateSchedule {
             name: "clock".into(),
             topic: "questions".into(),
@@ -202,9 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn a_time_in_the_past_is_pointed_out() {
+    fn warns_about_time_in_the_past() {
         let at = |ms| Schedule { when: Some(schedule::When::AtMs(ms)), created_ms: 5_000, ..Schedule::default() };
-        assert!(past(&at(1_000)).is_some_and(|said| said.starts_with("1970-01-01T00:00:01.000Z is in the past")));
+        assert!(past(&at(1_000)).is_some_and(|warning| warning.starts_with("1970-01-01T00:00:01.000Z is in the past")));
         assert_eq!(past(&at(9_000)), None);
     }
 }

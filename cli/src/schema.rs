@@ -109,24 +109,24 @@ pub(super) fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failur
     Ok(SchemaDefinition { kind: Some(kind) })
 }
 
-/// Whether a file that is to be a JSON Schema is the source of protobuf messages. `text`: what it holds.
+/// Detects a .proto source file that was passed as a JSON Schema. `text` is the file's contents.
 fn is_proto(file: &Path, text: &str) -> bool {
-    let says_so = |line: &str| line.trim_start().starts_with("syntax") && line.contains("proto");
+    let is_syntax_line = |line: &str| line.trim_start().starts_with("syntax") && line.contains("proto");
     let is_json = text.trim_start().starts_with('{');
-    !is_json && (file.extension().is_some_and(|extension| extension == "proto") || text.lines().any(says_so))
+    !is_json && (file.extension().is_some_and(|extension| extension == "proto") || text.lines().any(is_syntax_line))
 }
 
-/// The descriptors that a file holds, or that its source is compiled to.
+/// Compiles a .proto file to descriptors. Any other file is read as an encoded descriptor set.
 pub(super) fn descriptors(file: &Path) -> Result<Vec<u8>, Failure> {
     let is_source = file.extension().is_some_and(|extension| extension == "proto");
     if is_source { compile(file) } else { read(file) }
 }
 
-/// The descriptors of a .proto file and of what it imports from beside it.
+/// Compiles a .proto file, resolving imports relative to its directory.
 fn compile(file: &Path) -> Result<Vec<u8>, Failure> {
-    let beside = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut resolver = ChainFileResolver::new();
-    resolver.add(SourceDirectory(beside.to_owned()));
+    resolver.add(SourceDirectory(directory.to_owned()));
     resolver.add(GoogleFileResolver::new());
     let mut compiler = protox::Compiler::with_file_resolver(resolver);
     compiler.include_imports(true).include_source_info(false);
@@ -165,7 +165,7 @@ fn kind(schema: &Schema) -> Option<&Kind> {
     schema.definition.as_ref()?.kind.as_ref()
 }
 
-fn object(schema: &Schema) -> Value {
+fn object/*=>schema_json*/(schema: &Schema) -> Value {
     let mut object = json!({
         "topic": schema.topic, "version": schema.version, "first_version": schema.first_version,
         "compatibility": compatibility(schema), "created_ms": schema.created_ms,
@@ -213,7 +213,7 @@ fn list(schemas: &[Schema], output: &mut Output) -> Result<(), Failure> {
     output.table(&["topic", "version", "type", "compatibility"], schemas.iter().map(row).collect())
 }
 
-/// The schema alone goes to stdout, so that it can go to a file.
+/// Prints only the schema, so that stdout can be redirected to a file.
 fn show(schema: &Schema, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(object(schema));
@@ -226,7 +226,7 @@ fn show(schema: &Schema, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// The messages of a protobuf schema's own file, field by field.
+/// Lists the messages and fields of the file that defines the schema's message.
 fn outline(schema: &ProtobufSchema) -> Result<String, Failure> {
     let unreadable = |error: &dyn std::fmt::Display| {
         Failure::failed(format!("cannot read the topic's protobuf descriptors: {error}"))
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proto_file_is_no_json_schema() {
+    fn detects_proto_file_passed_as_json_schema() {
         let source = "// Orders.\nsyntax = \"proto3\";\nmessage Order {}";
         for (file, text) in [("shop.proto", "message Order {}"), ("-", source)] {
             assert!(is_proto(Path::new(file), text), "{file}");

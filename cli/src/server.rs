@@ -1,4 +1,4 @@
-//! The client of a command.
+//! Connects commands to a cluster.
 
 use std::time::Duration;
 
@@ -8,67 +8,67 @@ use weft_sdk::{Builder, Channel, Client, Error, Tls, Token};
 use super::args::{TargetFlags, TlsFlags, TokenFlags};
 use super::failure::Failure;
 
-/// The node that is asked if nobody names one.
-const SERVER: &str = "127.0.0.1:7400";
-/// The namespace that names are of if nobody names one.
-const NAMESPACE: &str = "default";
-/// How long the first connection, or one question, is tried.
+/// The node to connect to if none is specified.
+const SERVER/*=>DEFAULT_SERVER*/: &str = "127.0.0.1:7400";
+/// The namespace to use if none is specified.
+const NAMESPACE/*=>DEFAULT_NAMESPACE*/: &str = "default";
+/// Timeout for the first connection and for each request, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection for calls is tried at one node.
+/// Timeout per node for opening a channel for service calls.
 const CHANNEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long refused connections are retried, so that a script can run a command right after it starts a node.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
-/// A question is tried for so long in any case.
+/// Lower bound on the request timeout of `lazy_client`.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// A person is told what a command waits for after this.
-const TELL_AFTER: Duration = Duration::from_secs(2);
-/// Between two looks at what it waits for.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How long a request must be blocked before the reason is printed.
+const TELL_AFTER/*=>REPORT_AFTER*/: Duration = Duration::from_secs(2);
+/// Interval between connection attempts, and between checks for blocked requests.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(250);
 
-/// Who is asked, and about which namespace.
+/// The cluster, credentials and namespace that a command uses.
 pub(crate) struct Target {
     /// Nodes, as host:port or https://host:port.
     pub(crate) servers: Vec<String>,
-    /// Whom to believe of them, and what to show.
+    /// The trusted CAs and the client certificate.
     pub(crate) tls: TlsFlags,
-    /// Who asks.
+    /// The bearer token.
     pub(crate) token: TokenFlags,
     /// The namespace of the names on the command line.
     pub(crate) namespace: String,
 }
 
 impl Target {
-    /// What the flags say; for what they leave open, the defaults.
+    /// Builds a target from the flags, with defaults for those that are not set.
     pub(crate) fn new(flags: TargetFlags) -> Target {
         let TargetFlags { server, tls, token, namespace } = flags;
         let servers = if server.is_empty() { vec![SERVER.to_owned()] } else { server };
         Target { servers, tls, token, namespace: namespace.unwrap_or_else(|| NAMESPACE.to_owned()) }
     }
 
-    /// Connects to the first of the nodes that answers.
+    /// Connects to the first node that responds.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         self.connect_within(TIMEOUT).await
     }
 
-    /// The same for a command that waits at most so long, for this and for each answer.
+    /// Like `connect`, but limits the connection and each request to `timeout`.
     pub(crate) async fn connect_within(&self, timeout: Duration) -> Result<Client, Failure> {
         self.connect_telling(timeout, !super::wants_json()).await
     }
 
-    /// The same for a command that has the whole screen: nothing goes to stderr.
+    /// Like `connect`, but writes nothing to stderr. For full-screen commands.
     pub(crate) async fn connect_silently(&self) -> Result<Client, Failure> {
         self.connect_telling(TIMEOUT, false).await
     }
 
-    async fn connect_telling(&self, timeout: Duration, tells_waits: bool) -> Result<Client, Failure> {
+    async fn connect_telling/*=>connect_with*/(&self, timeout: Duration, reports_waits: bool) -> Result<Client, Failure> {
         let client = self.client()?.timeout(timeout.min(TIMEOUT)).refused_at_once().start()?;
-        if tells_waits {
+        if reports_waits {
             tokio::spawn(tell_waits(client.clone()));
         }
         let mut connected = client.connected().await;
         let grace = timeout.min(STARTUP_GRACE);
         let deadline = Instant::now() + grace;
-        if tells_waits && self.is_not_listening(&connected) {
+        if reports_waits && self.is_not_listening(&connected) {
             eprintln!("weft: waiting up to {grace:?} for a node to accept connections");
         }
         while self.is_not_listening(&connected) && Instant::now() < deadline {
@@ -87,13 +87,14 @@ impl Target {
         addresses.any(|address| reason.contains(&weft_sdk::explain(address, &refused)))
     }
 
-    /// A client of nodes that may not listen yet: its questions wait for them, each at most so long.
-    pub(crate) fn patient(&self, timeout: Duration) -> Result<Client, Failure> {
+    /// Returns a client without waiting for a connection. Each request retries for up to `timeout`, even if the nodes
+    /// are not listening yet.
+    pub(crate) fn patient/*=>lazy_client*/(&self, timeout: Duration) -> Result<Client, Failure> {
         Ok(self.client()?.timeout(timeout.clamp(TIMEOUT_MIN, TIMEOUT)).start()?)
     }
 
-    /// A client of one node that shows no token and no certificate. It speaks TLS as the command does.
-    pub(crate) fn stranger(&self, address: &str, timeout: Duration) -> Result<Client, Failure> {
+    /// Returns a client for one node that presents no token and no certificate. It uses TLS if the target does.
+    pub(crate) fn stranger/*=>anonymous_client*/(&self, address: &str, timeout: Duration) -> Result<Client, Failure> {
         let scheme = if self.servers.iter().any(|server| server.starts_with("https://")) { "https://" } else { "" };
         let tls = self.tls.clone().anonymous().tls().map_err(Failure::invalid)?;
         Ok(Client::builder()
@@ -113,17 +114,17 @@ impl Target {
         })
     }
 
-    /// What the flags of the token say.
+    /// Loads the token that the flags specify.
     pub(crate) fn token(&self) -> Result<Option<Token>, Failure> {
         Ok(self.token.token()?)
     }
 
-    /// What the flags for TLS say.
+    /// Loads the TLS settings that the flags specify.
     pub(crate) fn tls(&self) -> Result<Tls, Failure> {
         self.tls.tls().map_err(Failure::invalid)
     }
 
-    /// A connection to the first of the nodes that answers, for calls of users' services.
+    /// Opens a channel for service calls to the first node that responds.
     pub(crate) async fn channel(&self) -> Result<Channel, Failure> {
         let tls = self.tls()?;
         let token = self.token()?;
@@ -137,7 +138,7 @@ impl Target {
             };
             match opening.await {
                 Ok(channel) => return Ok(channel),
-                Err(Error::Unreachable(why)) => failures.push(why.to_string()),
+                Err(Error::Unreachable(reason)) => failures.push(reason.to_string()),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -145,19 +146,19 @@ impl Target {
     }
 }
 
-/// Tells a person on stderr what a question waits for, once it has waited a while, and when that changes. Never ends.
-async fn tell_waits(client: Client) {
+/// Prints to stderr why a request is blocked, after `REPORT_AFTER` and whenever the reason changes. Never returns.
+async fn tell_waits/*=>report_waits*/(client: Client) {
     let mut since: Option<Instant> = None;
-    let mut told = String::new();
+    let mut reported = String::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let Some(why) = client.waits_for() else {
+        let Some(reason) = client.waits_for() else {
             since = None;
             continue;
         };
-        if since.get_or_insert_with(Instant::now).elapsed() >= TELL_AFTER && why != told {
-            eprintln!("weft: waiting: {why}");
-            told = why;
+        if since.get_or_insert_with(Instant::now).elapsed() >= TELL_AFTER && reason != reported {
+            eprintln!("weft: waiting: {reason}");
+            reported = reason;
         }
     }
 }

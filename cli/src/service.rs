@@ -59,8 +59,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     }
 }
 
-/// Whether requests find a service of this name by their host and path.
-fn has_routes(name: &str) -> Result<(), Failure> {
+/// Fails unless `name` is an HTTP service, the only kind that is routed by host and path.
+fn has_routes/*=>require_http_service*/(name: &str) -> Result<(), Failure> {
     match name.starts_with(HTTP) {
         true => Ok(()),
         false => Err(Failure::invalid(format!(
@@ -124,7 +124,7 @@ fn instance_json(instance: &Instance) -> Value {
     })
 }
 
-/// A check as `--check` takes it.
+/// Formats a health check in the syntax of `--check`.
 fn check_name(check: &HealthCheck) -> String {
     match &check.kind {
         None | Some(Kind::Tcp(_)) => "tcp".to_owned(),
@@ -135,8 +135,8 @@ fn check_name(check: &HealthCheck) -> String {
     }
 }
 
-/// What an instance was registered with, for people.
-fn how(instance: &Instance) -> Vec<String> {
+/// Returns the table cells for an instance's health check, TTL and metadata.
+fn how/*=>registration_cells*/(instance: &Instance) -> Vec<String> {
     let check = instance.check.as_ref().map_or_else(
         || "?".to_owned(),
         |check| format!("{} every {:?}", check_name(check), Duration::from_millis(check.interval_ms.into())),
@@ -150,7 +150,7 @@ fn how(instance: &Instance) -> Vec<String> {
     vec![check, ttl, metadata.join(",")]
 }
 
-/// Whether calls go to an instance, since when, and why not.
+/// Describes an instance's health, when it last changed and, if it is unhealthy, the reason.
 fn health_of(instance: &Instance) -> String {
     let since = match instance.health_since_ms {
         0 => String::new(),
@@ -179,15 +179,15 @@ async fn describe(client: &Client, name: &str, output: &mut Output) -> Result<()
 
 fn print_settings(service: &Service, description: &ServiceDescription, output: &mut Output) -> Result<(), Failure> {
     let formats = description.instances.iter().filter_map(|it| it.thrift.as_ref()).map(thrift_text);
-    let speaks: BTreeSet<String> = formats
+    let protocol: BTreeSet<String> = formats
         .map(|text| if text.is_empty() { "(format detected on the first call)".to_owned() } else { text })
         .collect();
-    let speaks = match service.name.starts_with(THRIFT) {
-        true => format!("Thrift {}", Vec::from_iter(speaks).join(" and ")),
+    let protocol = match service.name.starts_with(THRIFT) {
+        true => format!("Thrift {}", Vec::from_iter(protocol).join(" and ")),
         false if service.name.starts_with(HTTP) => format!("HTTP, routes: {}", service.grpc_services.join(", ")),
         false => format!("gRPC {}", service.grpc_services.join(", ")),
     };
-    output.line(format_args!("{}: {}, {speaks}", service.name, balance_name(service)))?;
+    output.line(format_args!("{}: {}, {protocol}", service.name, balance_name(service)))?;
     if !service.idempotent_methods.is_empty() {
         output.line(format_args!("idempotent methods: {}", service.idempotent_methods.join(", ")))?;
     }
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_shows_how_it_is_checked() {
+    fn formats_instance_check_and_health() {
         let check = HealthCheck { kind: Some(Kind::HttpPath("/z".into())), interval_ms: 2_000, ..Default::default() };
         let metadata = [("b", "2"), ("a", "1")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         let instance = Instance { check: Some(check), ttl_ms: 0, metadata: metadata.into(), ..Default::default() };

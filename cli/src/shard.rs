@@ -12,8 +12,8 @@ use weft_storage::{DumpReport, dump};
 
 pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
     let Command::Dump { dir } = command;
-    // What a node is writing would look damaged.
-    let _held = hold(&dir)?;
+    // Lock the directory: files that a running node is writing would look corrupt.
+    let _lock = hold(&dir)?;
     let report = dump(&OsDisk, &dir)?;
     if output.json {
         let object = serde_json::to_value(&report);
@@ -22,23 +22,24 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
     print(&report, output)
 }
 
-/// Keeps nodes out of the folder, if there is a lock to hold.
+/// Locks a data directory so that no node can start on it. Returns `None` if there is no lock file or it cannot be
+/// opened.
 ///
 /// # Errors
-/// A node runs on it.
-pub(super) fn hold(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
+/// Fails if a running node holds the lock.
+pub(super) fn hold/*=>lock_data_dir*/(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
     let path = dir.join("LOCK");
     if !OsDisk.exists(&path) {
         return Ok(None);
     }
     match OsDisk.lock(&path) {
-        Ok(held) => Ok(Some(held)),
+        Ok(lock) => Ok(Some(lock)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Failure::failed(format!(
             "data directory {} is in use by a running node; stop the node first, or use a copy of the \
              directory",
             dir.display()
         ))),
-        // A copy that may only be read is nobody's to run on.
+        // No node can run on a read-only copy, so it needs no lock.
         Err(_) => Ok(None),
     }
 }
@@ -76,15 +77,15 @@ fn print(report: &DumpReport, output: &mut Output) -> Result<(), Failure> {
     output.table(&columns, rows.collect())?;
     output.line("")?;
     let partitions = report.groups.iter().flat_map(|group| &group.partitions);
-    let rows = partitions.map(|place| {
+    let rows = partitions.map(|partition| {
         vec![
-            place.topic.to_string(),
-            place.partition.to_string(),
-            place.start.to_string(),
-            place.end.to_string(),
-            place.segments.to_string(),
-            bytesize::ByteSize(place.bytes).to_string(),
-            place.damage.join("; "),
+            partition.topic.to_string(),
+            partition.partition.to_string(),
+            partition.start.to_string(),
+            partition.end.to_string(),
+            partition.segments.to_string(),
+            bytesize::ByteSize(partition.bytes).to_string(),
+            partition.damage.join("; "),
         ]
     });
     output.table(&["topic", "partition", "start", "end", "segments", "size", "damage"], rows.collect())?;
@@ -99,13 +100,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_folder_of_a_node_that_runs_is_left_alone() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        assert!(hold(folder.path()).is_ok_and(|held| held.is_none()), "a folder without a lock is no node's");
-        let node = OsDisk.lock(&folder.path().join("LOCK")).expect("lock");
-        let refused = hold(folder.path()).err().expect("it is held");
+    fn refuses_data_dir_of_running_node() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        assert!(hold(dir.path()).is_ok_and(|lock| lock.is_none()), "there is no lock file to lock");
+        let node = OsDisk.lock(&dir.path().join("LOCK")).expect("lock");
+        let refused = hold(dir.path()).err().expect("the directory is locked");
         assert!(refused.message.contains("is in use by a running node"), "{}", refused.message);
         drop(node);
-        assert!(hold(folder.path()).is_ok_and(|held| held.is_some()));
+        assert!(hold(dir.path()).is_ok_and(|lock| lock.is_some()));
     }
 }

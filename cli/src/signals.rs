@@ -1,4 +1,4 @@
-//! The signals that a long-lived command minds, from its first moment on.
+//! Signal handlers for long-running commands, which install them at startup.
 
 use std::future::poll_fn;
 use std::io;
@@ -6,24 +6,25 @@ use std::task::Poll;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals that tell a command to stop.
-pub(crate) struct Stops(Vec<Signal>);
+/// The signals that ask a command to shut down.
+pub(crate) struct Stops/*=>ShutdownSignals*/(Vec<Signal>);
 
 impl Stops {
-    /// Those of a node: Ctrl-C and SIGTERM. The first process of a container has no others that would end it.
+    /// Handles a node's shutdown signals, SIGINT and SIGTERM. As PID 1 in a container, a process ignores signals for
+    /// which it has no handler.
     ///
     /// # Errors
-    /// The system takes no handler.
-    pub(crate) fn of_node() -> io::Result<Stops> {
+    /// Fails if a handler cannot be installed.
+    pub(crate) fn of_node/*=>for_node*/() -> io::Result<Stops> {
         Stops::of(&[SignalKind::interrupt(), SignalKind::terminate()])
     }
 
-    /// Those of `weft dev` and `weft top`: every signal that would end them leaves time to tidy up. A SIGHUP that the starter
-    /// had ignored, as nohup does, stays ignored.
+    /// Handles the signals that would otherwise kill `weft dev` or `weft top`, so that they can clean up. If the parent
+    /// process ignored SIGHUP, as nohup does, it stays ignored.
     ///
     /// # Errors
-    /// The system takes no handler.
-    pub(crate) fn of_dev() -> io::Result<Stops> {
+    /// Fails if a handler cannot be installed.
+    pub(crate) fn of_dev/*=>for_interactive*/() -> io::Result<Stops> {
         let mut kinds = vec![
             SignalKind::interrupt(),
             SignalKind::terminate(),
@@ -39,29 +40,29 @@ impl Stops {
         Stops::of(&kinds)
     }
 
-    fn of(kinds: &[SignalKind]) -> io::Result<Stops> {
+    fn of/*=>install*/(kinds: &[SignalKind]) -> io::Result<Stops> {
         kinds.iter().map(|kind| signal(*kind)).collect::<io::Result<_>>().map(Stops)
     }
 
-    /// Resolves at the next of them; one that came since the last call counts.
+    /// Waits for the next signal. Resolves immediately if one has arrived since the last call.
     pub(crate) async fn next(&mut self) {
         poll_fn(|context| {
-            let came = self.0.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
-            if came { Poll::Ready(()) } else { Poll::Pending }
+            let received = self.0.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
+            if received { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
 }
 
-/// Each SIGHUP from now on. It never ends a node, whoever closes the terminal that it was started from.
+/// Returns a stream of SIGHUPs. With this handler installed, closing the terminal does not kill the node.
 ///
 /// # Errors
-/// The system takes no handler.
+/// Fails if the handler cannot be installed.
 pub(crate) fn hangups() -> io::Result<Signal> {
     signal(SignalKind::hangup())
 }
 
-/// Reads the mask of ignored signals in a process's status as Linux tells it: bit 0 is SIGHUP.
+/// Returns whether SIGHUP is ignored, given the text of `/proc/self/status`. SIGHUP is bit 0 of the `SigIgn` mask.
 fn hangup_is_ignored(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hangup_that_is_ignored_is_found() {
+    fn detects_ignored_sighup() {
         assert!(hangup_is_ignored("Name:\tweft\nSigIgn:\t0000000000001001\n"));
         assert!(!hangup_is_ignored("SigIgn:\t0000000000001000\n"));
         assert!(!hangup_is_ignored(""));

@@ -1,4 +1,4 @@
-//! `weft start`: one node, until it is told to stop.
+//! `weft start`: runs one node until it receives a shutdown signal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,24 +15,24 @@ use super::supervisor::Supervisor;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 
-/// What a stop may take beyond `node.stop_timeout`: a last checkpoint, and to let go of all. A process that hangs in it is of no
-/// use any more, and whoever supervises it may wait for hours.
-const LAST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed beyond `node.stop_timeout` for the final checkpoint and cleanup. The process then exits, because a hung
+/// node is useless and its supervisor might otherwise wait for hours.
+const LAST_TIMEOUT/*=>EXIT_GRACE*/: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(start: Start) -> Result<(), Failure> {
-    let mut stops = Stops::of_node()?;
+    let mut shutdown = Stops::of_node()?;
     let hangups = signals::hangups()?;
     let Examined { mut config, shares, .. } = config::examine(&start)?;
     let levels = weft_node::start_log(&config.log).map_err(Failure::invalid)?;
     let supervisor = Supervisor::default();
-    let look = Arc::new(Notify::new());
-    let reload = Reload { start, config: config.clone(), levels, look: look.clone(), supervisor: supervisor.clone() };
+    let reload_certificates = Arc::new(Notify::new());
+    let reload = Reload { start, config: config.clone(), levels, look: reload_certificates.clone(), supervisor: supervisor.clone() };
     tokio::spawn(reload.mind(hangups));
     for warning in &config.deprecations {
         tracing::warn!("{warning}");
     }
-    if let Some(cut) = shares.cut(&config) {
-        tracing::warn!("{cut}");
+    if let Some(reductions) = shares.cut(&config) {
+        tracing::warn!("{reductions}");
     }
     shares.bound(&mut config);
     if std::env::var("WEFT_NODE__ZONE").is_ok_and(|zone| zone.is_empty()) {
@@ -49,11 +49,11 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
         let stop = stop.clone();
         let supervisor = supervisor.clone();
         async move {
-            stops.next().await;
+            shutdown.next().await;
             tracing::info!("stopping gracefully; send the signal again to exit immediately");
             supervisor.stopping();
             stop.cancel();
-            if tokio::time::timeout(stop_max, stops.next()).await.is_err() {
+            if tokio::time::timeout(stop_max, shutdown.next()).await.is_err() {
                 tracing::error!("graceful shutdown did not finish within {stop_max:?}; exiting");
             }
             std::process::exit(1);
@@ -64,10 +64,10 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
     }
     let host = Arc::new(Production::serving(Arc::new(OsDisk), config.node.threads())?);
     supervisor.watch(config.node.admin_listen);
-    weft_node::run_reloading(config, host, stop, look).await.map_err(|error| Failure::failed(format!("{error:#}")))
+    weft_node::run_reloading(config, host, stop, reload_certificates).await.map_err(|error| Failure::failed(format!("{error:#}")))
 }
 
-/// The flags that were given: name, key, text.
+/// Returns the flags that were given, as (flag, configuration key, value).
 pub(super) fn flags(start: &Start) -> Vec<(String, String, String)> {
     let expect = start.bootstrap_expect.map(|count| count.to_string());
     let seeds = (!start.seeds.is_empty()).then(|| start.seeds.join(","));

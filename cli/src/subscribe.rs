@@ -13,20 +13,20 @@ use super::owners::Owners;
 use super::server::Target;
 use super::template::Template;
 
-/// Events of a group in flight; no more than are to be printed.
+/// Maximum events in flight for a consumer group. `--count` lowers it, so that no more are delivered than are printed.
 const CREDIT: u64 = 256;
 
-/// What is printed of an event.
-pub(super) enum Form {
-    /// Its place, its key and its data; with `--json` all of it.
-    Whole,
-    /// Its data alone.
+/// The output format of an event.
+pub(super) enum Form/*=>EventFormat*/ {
+    /// Partition, offset, key and data. With `--json`, all fields.
+    Whole/*=>Full*/,
+    /// Only the data.
     Raw,
     Template(Template),
 }
 
-/// One event with its place.
-pub(super) struct Line<'a> {
+/// An event to print, with its position.
+pub(super) struct Line/*=>EventLine*/<'a> {
     pub(super) partition: u32,
     pub(super) offset: u64,
     /// `None` for a key lookup, which does not report it.
@@ -112,12 +112,12 @@ async fn observe(
     Ok(())
 }
 
-/// Resolves at Ctrl-C, and when nobody reads what is printed.
-async fn told_to_stop() {
+/// Resolves on Ctrl-C or when stdout is closed.
+async fn told_to_stop/*=>stop_requested*/() {
     tokio::select! { _ = tokio::signal::ctrl_c() => {}, () = Output::reader_gone() => {} }
 }
 
-/// Prints, then acks: an event is handled when it has been printed.
+/// Prints a group's events, and acks each one only after it has been flushed to stdout.
 async fn consume(
     mut consumer: Consumer,
     owners: &mut Owners,
@@ -127,7 +127,7 @@ async fn consume(
 ) -> Result<(), Failure> {
     let mut stop = pin!(told_to_stop());
     let mut printed = 0;
-    // Printed, but perhaps still in the buffer.
+    // Events that are printed but not yet flushed, and therefore not yet acked.
     let mut handled = Vec::new();
     while printed < count {
         let delivery = tokio::select! {
@@ -142,7 +142,7 @@ async fn consume(
         let attempt = Some(delivery.attempt);
         print(&Line { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
         handled.push(delivery.handle);
-        // A quarter of the credit, so that the node never waits for us.
+        // Ack after a quarter of the credit, so that the node does not run out of it.
         if handled.len() as u64 >= CREDIT / 4 {
             ack(&mut handled, output)?;
         }
@@ -158,12 +158,12 @@ fn ack(handled: &mut Vec<weft_sdk::Handle>, output: &mut Output) -> Result<(), F
     Ok(())
 }
 
-/// Data that can stand in a line of JSON as it is, and comes back from there as it was. A JSON string would not: data that
-/// is a string there is any text.
+/// Returns the event's data if it can be embedded verbatim in a JSON line and read back unchanged. A JSON string
+/// cannot, because a string in `data` is read back as plain text.
 fn json_data(event: &Event) -> Option<&str> {
     let text = std::str::from_utf8(&event.data).ok().filter(|_| event.datacontenttype == "application/json")?;
-    let whole = text.trim() == text && !text.starts_with('"') && !text.contains(['\n', '\r']);
-    (whole && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()).then_some(text)
+    let is_embeddable = text.trim() == text && !text.starts_with('"') && !text.contains(['\n', '\r']);
+    (is_embeddable && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()).then_some(text)
 }
 
 fn raw_header_json(header: &weft_sdk::RawHeader) -> Value {
@@ -224,7 +224,7 @@ pub(super) fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result
     if !event.raw_headers.is_empty() {
         object.insert("raw_headers".into(), event.raw_headers.iter().map(raw_header_json).collect());
     }
-    // Put in as text: a parser would change numbers and the order of keys.
+    // Splice the data in as text. Parsing it would change numbers and the order of keys.
     if let Some(data) = json_data(event) {
         let text = Value::Object(object).to_string();
         return output.line(format_args!("{},\"data\":{data}}}", text.strip_suffix('}').unwrap_or(&text)));
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_data_stands_in_a_line_only_if_it_comes_back_from_there() {
+    fn embeds_json_data_only_if_it_round_trips() {
         let event = |kind: &str, data: &str| Event {
             datacontenttype: kind.into(),
             data: data.to_owned().into(),

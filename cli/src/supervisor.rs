@@ -1,5 +1,4 @@
-//! What a service manager such as systemd is told: that the node is ready, what it waits for until then, that it lives, and
-//! that it stops.
+//! Notifies a service manager such as systemd of the node's status, readiness, liveness, reloads and shutdown.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,22 +9,22 @@ use sd_notify::NotifyState;
 
 use super::health::{self, Question};
 
-/// Between two looks at whether the node has become ready.
-const STARTING_LOOK: Duration = Duration::from_millis(250);
-/// And while it serves, for what `systemctl status` shows.
-const SERVING_LOOK: Duration = Duration::from_secs(10);
-/// Signs of life in the time that the manager allows without one.
-const SIGNS_PER_TIMEOUT: u32 = 3;
+/// Interval between readiness probes during startup.
+const STARTING_LOOK/*=>STARTUP_PROBE_INTERVAL*/: Duration = Duration::from_millis(250);
+/// Interval between readiness probes after startup. These only update the text in `systemctl status`.
+const SERVING_LOOK/*=>STATUS_PROBE_INTERVAL*/: Duration = Duration::from_secs(10);
+/// Number of keep-alive pings to send per watchdog timeout.
+const SIGNS_PER_TIMEOUT/*=>PINGS_PER_TIMEOUT*/: u32 = 3;
 
-/// The manager that has started this process. Where there is none (no `NOTIFY_SOCKET`), nothing is told.
+/// The service manager that started this process. Without `NOTIFY_SOCKET`, all notifications are no-ops.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Supervisor {
-    /// Whether it was told that the node is ready.
+    /// Whether `READY=1` has been sent.
     serving: Arc<AtomicBool>,
 }
 
 impl Supervisor {
-    /// Begins to tell of the node whose operators connect to `admin_listen`. Returns at once.
+    /// Spawns the tasks that report readiness, which is probed at `admin_listen`, and that ping the watchdog.
     pub(super) fn watch(&self, admin_listen: SocketAddr) {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return;
@@ -36,14 +35,14 @@ impl Supervisor {
         }
     }
 
-    async fn tell_readiness(self, admin_listen: SocketAddr) {
-        let mut told = String::new();
+    async fn tell_readiness/*=>report_readiness*/(self, admin_listen: SocketAddr) {
+        let mut reported = String::new();
         loop {
             let ready = health::ask(admin_listen, Question::Ready).await;
             let status = ready.as_ref().err().map_or("ready", String::as_str);
-            if status != told {
+            if status != reported {
                 tell(&[NotifyState::Status(status)]);
-                told = status.to_owned();
+                reported = status.to_owned();
             }
             if ready.is_ok() && !self.serving.swap(true, Ordering::Relaxed) {
                 tell(&[NotifyState::Ready]);
@@ -53,21 +52,21 @@ impl Supervisor {
         }
     }
 
-    /// Does what a SIGHUP asks for, between the words that the manager expects around it.
+    /// Runs `reload` between the `RELOADING=1` and `READY=1` notifications.
     pub(super) async fn around_reload(&self, reload: impl Future<Output = ()>) {
-        // Its end is told by the word that says ready: too early while the node starts.
-        let told = self.serving.load(Ordering::Relaxed);
+        // Skip both during startup, because `READY=1` would mark the node ready too early.
+        let is_serving = self.serving.load(Ordering::Relaxed);
         match NotifyState::monotonic_usec_now() {
-            Ok(now) if told => tell(&[NotifyState::Reloading, now]),
+            Ok(now) if is_serving => tell(&[NotifyState::Reloading, now]),
             _ => {}
         }
         reload.await;
-        if told {
+        if is_serving {
             tell(&[NotifyState::Ready]);
         }
     }
 
-    /// The node was told to stop, and drains.
+    /// Reports that the node is shutting down gracefully.
     pub(super) fn stopping(&self) {
         tell(&[
             NotifyState::Stopping,
@@ -76,8 +75,9 @@ impl Supervisor {
     }
 }
 
-/// This runs among the tasks that other nodes wait for: where it does not get its turn, they do not either.
-async fn give_signs(every: Duration) {
+/// Pings the watchdog. This shares a runtime with the tasks that peers depend on, so the pings stop if those tasks are
+/// starved.
+async fn give_signs/*=>ping_watchdog*/(every: Duration) {
     let mut due = tokio::time::interval(every.max(Duration::from_millis(1)));
     loop {
         due.tick().await;
@@ -85,7 +85,7 @@ async fn give_signs(every: Duration) {
     }
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn tell/*=>notify*/(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify the service manager");
     }

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_one_line_whatever_its_method_contains() {
+    fn call_line_escapes_control_characters() {
         let call = CallSummary {
             node: "n1".into(),
             caller: "alice".into(),

@@ -1,13 +1,13 @@
-//! `--format`: how a person wants each event to be printed.
+//! Parses and renders the `--format` template for printing events.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use weft_sdk::Event;
 
-/// What may stand between braces.
+/// The field names allowed between braces.
 const FIELDS: [&str; 10] = ["partition", "offset", "epoch", "time", "key", "data", "id", "type", "source", "subject"];
 
-/// A text with fields in it.
+/// A parsed template: literal text and `{field}` placeholders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template(Vec<Piece>);
 
@@ -55,8 +55,8 @@ impl std::str::FromStr for Template {
 }
 
 impl Template {
-    /// The event in this form. Keys and data are as they were published, byte for byte.
-    pub(super) fn fill(&self, partition: u32, offset: u64, epoch: u64, event: &Event) -> Vec<u8> {
+    /// Renders an event. The key and the data are copied byte for byte.
+    pub(super) fn fill/*=>render*/(&self, partition: u32, offset: u64, epoch: u64, event: &Event) -> Vec<u8> {
         let mut line = Vec::new();
         for piece in &self.0 {
             match piece {
@@ -77,7 +77,7 @@ impl Template {
     }
 }
 
-/// As RFC 3339 has it, in UTC; what lies before 1970 or after 9999 as milliseconds.
+/// Formats Unix milliseconds as RFC 3339 in UTC. Times before 1970 or after 9999 are printed as the number itself.
 pub(super) fn time(time_ms: i64) -> String {
     const LAST_MS: u64 = 253_402_300_799_999;
     match u64::try_from(time_ms) {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_filled_in_and_bytes_stay_as_they_are() {
+    fn renders_fields_and_preserves_bytes() {
         let event =
             Event { key: "k".into(), data: vec![0xff, b'{'].into(), time_ms: 1_700_000_000_123, ..Event::default() };
         let fill = |text: &str| text.parse::<Template>().expect("a template").fill(1, 22, 3, &event);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_template_is_told() {
+    fn rejects_invalid_templates() {
         let refused = |text: &str| text.parse::<Template>().expect_err("it is refused");
         assert!(refused("{value}").contains("{value}") && refused("{value}").contains("data"));
         assert!(refused("{key").contains('}'));

@@ -1,4 +1,4 @@
-//! The command line as people type it.
+//! Tests of command-line parsing.
 
 mod chart;
 mod compatibility;
@@ -14,26 +14,26 @@ fn parse(line: &str) -> Result<Cli, clap::Error> {
 }
 
 #[test]
-fn the_commands_are_well_formed() {
+fn clap_definitions_are_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn health_refuses_a_server_that_it_would_not_ask() {
-    let said = |line: &str| {
+fn health_rejects_server_and_context_flags() {
+    let parse_error = |line: &str| {
         let cli = command().try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches));
         cli.err().map(|error| error.to_string())
     };
     for line in ["weft health --server n2:7400", "weft --server n2:7400 health", "weft health --context prod"] {
-        assert!(said(line).is_some_and(|said| said.contains("--admin-listen")), "{line}");
+        assert!(parse_error(line).is_some_and(|error| error.contains("--admin-listen")), "{line}");
     }
-    assert_eq!(said("weft health --live"), None);
+    assert_eq!(parse_error("weft health --live"), None);
 }
 
 #[test]
-fn a_token_file_that_is_named_goes_before_the_variable() {
+fn token_file_flag_overrides_token_variable() {
     let file = |line: &str| {
-        // This variable is set wherever tests run.
+        // `PATH` stands in for the token variable, because it is always set.
         let command = Cli::command().mut_arg("node_token", |arg| arg.env("PATH"));
         let cli = command.try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches));
         let cli = cli.unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -45,17 +45,17 @@ fn a_token_file_that_is_named_goes_before_the_variable() {
 }
 
 #[test]
-fn options_of_a_command_stand_before_those_of_all() {
+fn command_options_are_listed_before_global_options() {
     let mut command = Cli::command();
     let seek = command.find_subcommand_mut("group").and_then(|group| group.find_subcommand_mut("seek"));
-    let own = seek.expect("there is one").get_arguments().filter(|arg| !arg.is_positional());
+    let own = seek.expect("the command exists").get_arguments().filter(|arg| !arg.is_positional());
     let own: Vec<usize> = own.map(clap::Arg::get_display_order).collect();
-    let server = command.get_arguments().find(|arg| arg.get_id() == "server").expect("there is one");
+    let server = command.get_arguments().find(|arg| arg.get_id() == "server").expect("the option exists");
     assert!(own.iter().all(|order| *order < server.get_display_order()), "{own:?}");
 }
 
 #[test]
-fn commands_that_scripts_rely_on_are_understood() {
+fn commands_that_scripts_rely_on_parse() {
     for line in [
         "weft dev",
         "weft dev --nodes 1 --dir /tmp/x --port 9000",
@@ -196,8 +196,8 @@ fn commands_that_scripts_rely_on_are_understood() {
 }
 
 #[test]
-fn wrong_commands_are_refused_on_one_line() {
-    for (line, why) in [
+fn usage_errors_are_one_line() {
+    for (line, expected) in [
         ("weft publish flights", "required"),
         ("weft publish flights --data a --file b", "cannot be used with"),
         ("weft publish flights --csv f --key k", "cannot be used with"),
@@ -236,7 +236,7 @@ fn wrong_commands_are_refused_on_one_line() {
     ] {
         let error = parse(line).expect_err(line);
         let failure = Failure::usage(&error);
-        assert!(failure.message.contains(why), "{line}: {}", failure.message);
+        assert!(failure.message.contains(expected), "{line}: {}", failure.message);
         assert!(!failure.message.contains('\n') && !failure.message.contains("For more"), "{}", failure.message);
     }
 }
@@ -251,7 +251,7 @@ fn a_thrift_service_is_called_with_or_without_its_prefix() {
 }
 
 #[test]
-fn servers_come_as_lists_or_repeated() {
+fn server_flag_accepts_lists_and_repeats() {
     let cli = parse("weft --server a:1,b:1 --server c:1 version").unwrap();
     assert_eq!(cli.target.server, ["a:1", "b:1", "c:1"]);
 }
@@ -262,14 +262,14 @@ fn only_a_count_of_one_is_singular() {
 }
 
 #[test]
-fn failures_are_objects_for_machines() {
+fn failure_json_has_code_and_retry() {
     let failure = Failure::from(weft_sdk::Error::Unreachable("n1".into()));
     assert_eq!(failure.json()["code"], "NOT_READY");
     assert_eq!(failure.json()["retry"], "SAME");
 }
 
 #[test]
-fn json_is_a_flag_but_takes_the_message_of_a_call() {
+fn json_flag_takes_a_value_only_for_call() {
     assert_eq!(parse("weft topic list --json").unwrap().json, [""]);
     assert_eq!(parse("weft --json topic list").unwrap().json, [""]);
     assert!(parse("weft topic list").unwrap().json.is_empty());

@@ -44,25 +44,25 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         }
         Command::Configure { name, event_bytes_max, dedup_window, retention: flags } => {
             let mut topic = Topic::default();
-            let mut told = Vec::new();
+            let mut changes = Vec::new();
             if let Some(bytes) = event_bytes_max {
                 topic = client.topics().event_bytes_max(&name, bytes).await?;
-                told.push(format!("accepts events of up to {}", size(&topic)));
+                changes.push(format!("accepts events of up to {}", size(&topic)));
             }
             if let Some(ms) = dedup_window {
                 topic = client.topics().dedup_window(&name, Duration::from_millis(u64::from(ms))).await?;
-                told.push(match topic.dedup_window_ms {
+                changes.push(match topic.dedup_window_ms {
                     0 => "does not deduplicate events".to_owned(),
                     _ => format!("deduplicates events by ID for {}", window(&topic)),
                 });
             }
-            let kept = retention::of(flags);
-            if kept != Retention::default() {
-                topic = client.topics().retention(&name, kept).await?;
-                told.push(retention::text(&topic));
+            let requested = retention::of(flags);
+            if requested != Retention::default() {
+                topic = client.topics().retention(&name, requested).await?;
+                changes.push(retention::text(&topic));
                 retention::warn(&client, &topic).await?;
             }
-            output.say(&topic_json(&topic), format_args!("topic {name} {}", told.join(", and ")))
+            output.say(&topic_json(&topic), format_args!("topic {name} {}", changes.join(", and ")))
         }
         Command::List => list(&client.topics().list().await?, output),
         Command::Describe { name } => {
@@ -81,7 +81,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     }
 }
 
-/// The largest event that it takes.
+/// Returns the topic's maximum event size.
 fn size(topic: &Topic) -> bytesize::ByteSize {
     bytesize::ByteSize(u64::from(topic.event_bytes_max))
 }
@@ -93,31 +93,32 @@ fn window(topic: &Topic) -> humantime::FormattedDuration {
 /// Describes how an existing topic differs from the requested one.
 fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
     let CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, partitioner, .. } = *request;
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     if topic.partitions != partitions {
-        asked.push(plural(partitions, "partition"));
+        requested.push(plural(partitions, "partition"));
     }
     if topic.event_bytes_max != event_bytes_max {
-        asked.push(format!("--event-bytes-max {event_bytes_max} instead of {}", topic.event_bytes_max));
+        requested.push(format!("--event-bytes-max {event_bytes_max} instead of {}", topic.event_bytes_max));
     }
     if topic.dedup_window_ms != dedup_window_ms {
-        asked.push("a different deduplication window".to_owned());
+        requested.push("a different deduplication window".to_owned());
     }
     if topic.retention != weft_cluster::retention::changed(None, retention) {
-        asked.push("different retention settings".to_owned());
+        requested.push("different retention settings".to_owned());
     }
     if topic.partitioner != partitioner {
-        asked.push("a different partitioner".to_owned());
+        requested.push("a different partitioner".to_owned());
     }
-    if asked.is_empty() {
+    if requested.is_empty() {
         String::new()
     } else {
-        format!("; it was not changed, although you requested {}", asked.join(" and "))
+        format!("; it was not changed, although you requested {}", requested.join(" and "))
     }
 }
 
-/// Asks a person who sits at a terminal whether a topic may go. Scripts mean what they say.
-async fn agreed(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+/// Asks for confirmation before deleting a topic. Skips the prompt with `--json` or without a terminal, so that scripts
+/// do not block.
+async fn agreed/*=>confirm_delete*/(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
     if output.json || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
     }
@@ -125,7 +126,7 @@ async fn agreed(client: &Client, name: &str, output: &Output) -> Result<(), Fail
     let events: u64 = description
         .partitions
         .iter()
-        .map(|place| place.end_offset.unwrap_or(0).saturating_sub(place.start_offset.unwrap_or(0)))
+        .map(|partition| partition.end_offset.unwrap_or(0).saturating_sub(partition.start_offset.unwrap_or(0)))
         .sum();
     let groups = plural(description.groups.len(), "consumer group");
     eprint!("delete topic {name} with {} and {groups}? [y/N] ", plural(events, "event"));
@@ -201,11 +202,11 @@ fn observers(observers: &[Observer], output: &mut Output) -> Result<(), Failure>
 fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), Failure> {
     let topic = description.topic.clone().unwrap_or_default();
     if output.json {
-        let partitions = description.partitions.iter().map(|place| {
+        let partitions = description.partitions.iter().map(|partition| {
             json!({
-                "partition": place.partition, "shard": place.shard, "owner": place.owner, "epoch": place.epoch,
-                "replicas": place.replicas, "start_offset": place.start_offset, "end_offset": place.end_offset,
-                "bytes": place.bytes,
+                "partition": partition.partition, "shard": partition.shard, "owner": partition.owner, "epoch": partition.epoch,
+                "replicas": partition.replicas, "start_offset": partition.start_offset, "end_offset": partition.end_offset,
+                "bytes": partition.bytes,
             })
         });
         let groups = description.groups.iter().map(|group| {
@@ -223,21 +224,21 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
     }
     let name = &topic.name;
     let partitions = plural(topic.partitions, "partition");
-    let kept = retention::text(&topic);
+    let retention_text = retention::text(&topic);
     let partitioner = if topic.partitioner() == Partitioner::Murmur2 { " (murmur2)" } else { "" };
-    output.line(format_args!("{name}: {partitions}{partitioner}, pool {}; {kept}\n", topic.pool))?;
+    output.line(format_args!("{name}: {partitions}{partitioner}, pool {}; {retention_text}\n", topic.pool))?;
     let known = |number: Option<u64>| number.map_or_else(|| "?".to_owned(), |number| number.to_string());
-    let rows = description.partitions.iter().map(|place| {
-        let owner = if place.owner.is_empty() { "none" } else { &place.owner };
+    let rows = description.partitions.iter().map(|partition| {
+        let owner = if partition.owner.is_empty() { "none" } else { &partition.owner };
         vec![
-            place.partition.to_string(),
-            place.shard.to_string(),
+            partition.partition.to_string(),
+            partition.shard.to_string(),
             owner.to_owned(),
-            place.epoch.to_string(),
-            place.replicas.join(","),
-            known(place.start_offset),
-            known(place.end_offset),
-            place.bytes.map_or_else(|| "?".to_owned(), |bytes| bytesize::ByteSize(bytes).to_string()),
+            partition.epoch.to_string(),
+            partition.replicas.join(","),
+            known(partition.start_offset),
+            known(partition.end_offset),
+            partition.bytes.map_or_else(|| "?".to_owned(), |bytes| bytesize::ByteSize(bytes).to_string()),
         ]
     });
     let columns = ["partition", "shard", "owner", "epoch", "replicas", "start", "end", "size"];
@@ -257,7 +258,7 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
     output.table(&["group", "lag"], rows.collect())
 }
 
-/// Prints all that is stored now, one partition after the other.
+/// Prints every stored event, one partition after another.
 async fn dump(client: &Client, name: &str, partition: Option<u32>, output: &mut Output) -> Result<(), Failure> {
     let description = client.topics().describe(name).await?;
     let count = description.topic.map_or(0, |topic| topic.partitions);
@@ -301,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_topic_has_otherwise_is_said() {
+    fn describes_differences_from_existing_topic() {
         let topic = Topic { partitions: 4, event_bytes_max: 1 << 20, ..Topic::default() };
         let murmur2 = CreateTopicRequest { partitioner: Partitioner::Murmur2.into(), ..CreateTopicRequest::default() };
         assert!(differs(&topic, &murmur2).ends_with("a different partitioner"));
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clear_yes_deletes() {
+    fn only_y_or_yes_confirms() {
         assert!(is_yes("y\n") && is_yes(" YES "));
         assert!(!is_yes("") && !is_yes("yep") && !is_yes("n"));
     }

@@ -11,7 +11,7 @@ use super::output::Output;
 use super::server::Target;
 use super::template;
 
-/// `about`: one word, or two, as `shard 3`.
+/// Prints the recorded decisions about a subject. `about` is one word or two, such as `shard 3`.
 pub(crate) async fn run(
     about: &[String],
     since: Option<Duration>,
@@ -26,7 +26,7 @@ pub(crate) async fn run(
     if output.json { output.line(object(&found)) } else { tell(&found, output) }
 }
 
-fn object(found: &Decisions) -> Value {
+fn object/*=>decisions_json*/(found: &Decisions) -> Value {
     let decisions = found.decisions.iter().map(|it| {
         json!({
             "at_ms": it.at_ms, "node": it.node, "text": it.text, "shards": it.shards, "registry": it.registry,
@@ -36,7 +36,7 @@ fn object(found: &Decisions) -> Value {
     json!({"now": found.now, "decisions": Value::from_iter(decisions), "silent": found.silent})
 }
 
-fn tell(found: &Decisions, output: &mut Output) -> Result<(), Failure> {
+fn tell/*=>print_decisions*/(found: &Decisions, output: &mut Output) -> Result<(), Failure> {
     for sentence in &found.now {
         output.line(sentence)?;
     }

@@ -1,4 +1,4 @@
-//! The kinds of objects that a file can define, and what each must provide.
+//! The kinds of objects that a file can define, and the interface that each implements.
 
 use std::path::Path;
 

@@ -59,7 +59,7 @@ impl Scope {
 pub(super) struct Snapshot {
     pub(super) registry: State,
     pub(super) schedule_interval_ms_min: i64,
-    /// Describes what the caller has no permission to read.
+    /// Describes the objects that the caller has no permission to read.
     pub(super) omissions: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `weft token`, `weft role`, `weft grant`, and the flags by which every command says who asks.
+//! The arguments of `weft token`, `weft role` and `weft grant`, and the global token flags.
 
 use std::io;
 use std::path::{Path, PathBuf, absolute};
@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 use weft_sdk::Error;
 
-/// Who asks, where nodes enforce access.
+/// The token with which a command authenticates.
 #[derive(Clone, Debug, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TokenFlags {
@@ -31,48 +31,48 @@ pub(crate) struct TokenFlags {
 }
 
 impl TokenFlags {
-    /// As if this token had been given.
+    /// Returns the flags that specify `token` directly.
     pub(crate) fn of(token: &weft_sdk::Token) -> TokenFlags {
         TokenFlags { token: Some(token.text().to_owned()), file: None }
     }
 
-    /// These, or those of `other` if these say nothing.
+    /// Returns these flags, or `other` if neither flag is set.
     pub(crate) fn or(self, other: TokenFlags) -> TokenFlags {
         if self.is_given() { self } else { other }
     }
 
-    /// Has the file count, and not the token itself.
-    pub(crate) fn read_file(&mut self) {
+    /// Drops the literal token, so that the token file applies.
+    pub(crate) fn read_file/*=>prefer_file*/(&mut self) {
         self.token = None;
     }
 
-    /// With a file that is found from every folder.
+    /// Makes the file's path absolute, so that it works from any directory.
     pub(crate) fn absolute(self) -> io::Result<TokenFlags> {
         Ok(TokenFlags { file: self.file.map(absolute).transpose()?, ..self })
     }
 
-    /// Whether they name a token.
+    /// Whether either flag is set.
     pub(crate) fn is_given(&self) -> bool {
         self.token.is_some() || self.file.is_some()
     }
 
-    /// The file that it is read from; `None`: there is none, or the token itself is known.
+    /// Returns the token file, unless a literal token overrides it.
     pub(crate) fn file(&self) -> Option<&Path> {
         self.file.as_deref().filter(|_| self.token.is_none())
     }
 
-    /// The text of the token.
+    /// Returns the token's text.
     ///
     /// # Errors
-    /// As of `token`.
+    /// Fails as [`Self::token`] does.
     pub(crate) fn text(&self) -> Result<Option<String>, Error> {
         Ok(self.token()?.map(|token| token.text().to_owned()))
     }
 
-    /// What they say: the token itself wins.
+    /// Returns the token. A literal token overrides the file.
     ///
     /// # Errors
-    /// It is none, or the file cannot be read.
+    /// Fails if the token is malformed, or if the file cannot be read.
     pub(crate) fn token(&self) -> Result<Option<weft_sdk::Token>, Error> {
         match (&self.token, &self.file) {
             (Some(token), _) => weft_sdk::Token::new(token).map(Some),
@@ -168,7 +168,7 @@ pub(crate) enum Role {
     },
 }
 
-/// What a role may allow.
+/// A permission that a role can grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Permission {
     /// Publish to topics.

@@ -106,7 +106,7 @@ pub(crate) enum Rotate {
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct CaFolders {
+pub(crate) struct CaFolders/*=>CaDirectories*/ {
     /// Directory that contains ca.pem and ca.key.
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,

@@ -1,4 +1,5 @@
-//! `weft check`, `weft top` and `weft support-bundle`, and how commands name the nodes whose machines they look at.
+//! The arguments of `weft check`, `weft top` and `weft support-bundle`, and the flag that names the nodes on this
+//! machine.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -112,7 +112,7 @@ pub(crate) struct CreateGroup {
     pub(crate) settings: GroupFlags,
 }
 
-/// Where a group begins.
+/// The start position of a new consumer group.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum GroupStart {
     /// The oldest stored event.
@@ -182,7 +182,7 @@ pub(crate) struct GroupFlags {
     pub(crate) accept: Option<String>,
 }
 
-/// Which events of a group wait for others.
+/// The delivery order of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Order {
     /// Deliver events with the same key one at a time, in order.

@@ -166,7 +166,7 @@ pub(crate) enum AckLevel {
     Handled,
 }
 
-/// How batches are compressed.
+/// The compression of batches.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Compression {
     /// No compression.

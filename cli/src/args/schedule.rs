@@ -112,8 +112,8 @@ pub(crate) enum TicketCommand {
 
 /// Rejects only an interval that would be sent as 0. The nodes enforce their own minimum.
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let refusal = || "the interval must be at least 10s, or the nodes' events.schedule_interval_min".to_owned();
-    Some(parse_time(text)?).filter(|time| time.as_millis() > 0).ok_or_else(refusal)
+    let error = || "the interval must be at least 10s, or the nodes' events.schedule_interval_min".to_owned();
+    Some(parse_time(text)?).filter(|time| time.as_millis() > 0).ok_or_else(error)
 }
 
 fn parse_ticket(text: &str) -> Result<(u32, u64), String> {

@@ -196,7 +196,7 @@ fn node_ca() -> Arg {
     arg.value_parser(clap::value_parser!(PathBuf)).help(help).help_heading(crate::help::GLOBAL_HEADING)
 }
 
-/// How an instance is chosen for a call.
+/// A load-balancing policy.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum BalanceBy {
     /// Pick two instances at random and use the one with the lower latency times calls in flight.

@@ -1,4 +1,4 @@
-//! `weft start`, `weft dev`, `weft config`, and what a node is configured by.
+//! The arguments of `weft start`, `weft dev` and `weft config`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -92,7 +92,7 @@ pub(crate) struct Start {
     pub(crate) insecure: bool,
 }
 
-/// Where a configuration comes from.
+/// The configuration file and its overrides.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConfigSource {
     /// Node configuration file (TOML).

@@ -71,14 +71,14 @@ pub(crate) struct Subscribe {
 /// A point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Since {
-    /// So long ago.
+    /// This long before now.
     Ago(Duration),
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     At(i64),
 }
 
 impl Since {
-    /// In milliseconds since 1970.
+    /// Returns the time as Unix time in milliseconds.
     pub(crate) fn ms(self) -> i64 {
         match self {
             Since::Ago(ago) => {

@@ -1,4 +1,4 @@
-//! The flags that say which cluster a command is for, and who asks. Contexts keep them.
+//! The global flags that select the cluster and the credentials. A context stores them.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{TlsFlags, TokenFlags, parse_server};
 
-/// Which cluster is meant, and who asks. What is left open is up to the context.
+/// The cluster to connect to, and the credentials. The context supplies the settings that are not given.
 #[derive(Clone, Debug, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TargetFlags {
@@ -35,7 +35,7 @@ pub(crate) struct TargetFlags {
 }
 
 impl TargetFlags {
-    /// These, and for what they leave open those of `context`.
+    /// Fills the unset flags from `context`.
     pub(crate) fn or(self, context: TargetFlags) -> TargetFlags {
         TargetFlags {
             server: if self.server.is_empty() { context.server } else { self.server },
@@ -45,10 +45,10 @@ impl TargetFlags {
         }
     }
 
-    /// With files that are found from every folder.
+    /// Makes all file paths absolute, so that they work from any directory.
     ///
     /// # Errors
-    /// The present folder is gone, or a file has no name.
+    /// Fails if the current directory no longer exists, or if a path is empty.
     pub(crate) fn absolute(self) -> io::Result<TargetFlags> {
         Ok(TargetFlags { tls: self.tls.absolute()?, token: self.token.absolute()?, ..self })
     }

@@ -1,4 +1,4 @@
-//! The flags of TLS to nodes, which every command has.
+//! The global flags for TLS connections to nodes.
 
 use std::io;
 use std::path::{Path, PathBuf, absolute};
@@ -25,20 +25,20 @@ pub(crate) struct TlsFlags {
 }
 
 impl TlsFlags {
-    /// These, and for what they leave open those of `other`. A certificate and its key stay together.
+    /// Fills the unset flags from `other`. The certificate and its key always come from the same side.
     pub(crate) fn or(self, other: TlsFlags) -> TlsFlags {
-        let is_shown = self.node_cert.is_some() || self.node_key.is_some();
+        let has_certificate = self.node_cert.is_some() || self.node_key.is_some();
         let (node_cert, node_key) =
-            if is_shown { (self.node_cert, self.node_key) } else { (other.node_cert, other.node_key) };
+            if has_certificate { (self.node_cert, self.node_key) } else { (other.node_cert, other.node_key) };
         TlsFlags { node_ca: self.node_ca.or(other.node_ca), node_cert, node_key }
     }
 
-    /// Without a certificate to show.
+    /// Removes the client certificate.
     pub(crate) fn anonymous(self) -> TlsFlags {
         TlsFlags { node_cert: None, node_key: None, ..self }
     }
 
-    /// With files that are found from every folder.
+    /// Makes the file paths absolute, so that they work from any directory.
     pub(crate) fn absolute(self) -> io::Result<TlsFlags> {
         Ok(TlsFlags {
             node_ca: self.node_ca.map(absolute).transpose()?,
@@ -47,15 +47,15 @@ impl TlsFlags {
         })
     }
 
-    /// The file of the authorities that are believed.
+    /// Returns the file of trusted CA certificates.
     pub(crate) fn ca(&self) -> Option<&Path> {
         self.node_ca.as_deref()
     }
 
-    /// What they say.
+    /// Returns the TLS settings for the SDK.
     ///
     /// # Errors
-    /// A certificate without its key, or a key alone.
+    /// Fails if only one of the certificate and its key is set.
     pub(crate) fn tls(&self) -> Result<Tls, String> {
         let tls = self.node_ca.iter().fold(Tls::default(), Tls::ca_file);
         match (&self.node_cert, &self.node_key) {

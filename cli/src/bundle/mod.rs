@@ -1,4 +1,5 @@
-//! `weft support-bundle`: what somebody needs who is to find a fault, in one archive. What cannot be had is named in it.
+//! `weft support-bundle`: collects diagnostics in one archive. Anything that cannot be collected is listed in
+//! `missing.txt`.
 
 mod secrets;
 
@@ -24,33 +25,33 @@ use super::output::{Output, plural};
 use super::server::Target;
 use weft_node::VERSION;
 
-/// Bytes of the end of a log.
+/// Number of bytes that are included from the end of a log file.
 const LOG_BYTES_MAX: u64 = 16 << 20;
-/// Lines of systemd's journal.
+/// Number of lines that are included from the systemd journal.
 const JOURNAL_LINES: &str = "20000";
 
-pub(crate) async fn run(wanted: SupportBundle, target: &Target, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(args: SupportBundle, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
     let name = format!("weft-support-{now}");
     let mut bundle = Bundle::new(&name);
     bundle.add("about.txt", Ok(about()));
-    bundle.add("config.toml", configuration(&wanted.source));
-    let cluster_id = cluster(&mut bundle, target, &wanted).await;
+    bundle.add("config.toml", configuration(&args.source));
+    let cluster_id = cluster(&mut bundle, target, &args).await;
     let cluster_id = cluster_id.inspect_err(|failure| bundle.missing("the cluster's status", &failure.message)).ok();
-    for listen in wanted.nodes.admin_listen {
+    for listen in args.nodes.admin_listen {
         match AdminPort::open(listen, target, cluster_id).await {
             Ok(port) => node(&mut bundle, &port, listen).await,
             Err(why) => bundle.missing(&format!("nodes/{listen}"), &why),
         }
     }
-    if wanted.log.is_empty() {
+    if args.log.is_empty() {
         bundle.add("logs/journal.txt", journal().await);
     }
-    for (number, path) in wanted.log.iter().enumerate() {
+    for (number, path) in args.log.iter().enumerate() {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         bundle.add(&format!("logs/{number}-{file}"), end_of(path));
     }
-    let out = wanted.out.unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
+    let out = args.out.unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
     let unwritable = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => {
             Failure::failed(format!("{} already exists; choose another path with --out", out.display()))
@@ -70,19 +71,19 @@ pub(crate) async fn run(wanted: SupportBundle, target: &Target, output: &mut Out
     output.say(&json!({"file": shown, "files": files, "missing": missing}), sentence)
 }
 
-/// What goes into the archive.
+/// The contents of the archive.
 struct Bundle {
-    folder: String,
+    folder/*=>directory*/: String,
     files: Vec<(String, String)>,
     missing: Vec<String>,
 }
 
 impl Bundle {
-    fn new(folder: &str) -> Bundle {
-        Bundle { folder: folder.to_owned(), files: Vec::new(), missing: Vec::new() }
+    fn new(directory: &str) -> Bundle {
+        Bundle { folder: directory.to_owned(), files: Vec::new(), missing: Vec::new() }
     }
 
-    /// Adds a file without its secrets, or the reason why it is not there.
+    /// Adds a file with its secrets redacted, or records why it is missing.
     fn add(&mut self, name: &str, content: Result<String, String>) {
         match content {
             Ok(text) => self.files.push((name.to_owned(), secrets::scrub(&text))),
@@ -112,15 +113,15 @@ impl Bundle {
     }
 }
 
-/// Returns its id.
-async fn cluster(bundle: &mut Bundle, target: &Target, wanted: &SupportBundle) -> Result<u64, Failure> {
+/// Adds the cluster's status, members, shards and check results. Returns the cluster's ID.
+async fn cluster(bundle: &mut Bundle, target: &Target, args: &SupportBundle) -> Result<u64, Failure> {
     let cluster = target.connect().await?.cluster();
     let status = cluster.status().await?;
     let members = cluster.members().await?;
     bundle.json("cluster/status.json", &status_json(&status));
     bundle.json("cluster/members.json", &Value::from_iter(members.iter().map(member_json)));
     bundle.json("cluster/shards.json", &Value::from_iter(cluster.shards().await?.iter().map(shard_json)));
-    let (found, _) = check::look(&status, &members, &wanted.nodes.admin_listen, target).await;
+    let (found, _) = check::look(&status, &members, &args.nodes.admin_listen, target).await;
     bundle.json("cluster/check.json", &check::json(&found));
     Ok(status.cluster_id)
 }
@@ -138,7 +139,7 @@ fn about() -> String {
     format!("weft {VERSION}\n{}{}", read("/proc/version"), read("/etc/os-release"))
 }
 
-/// Every key with the value that the node would use.
+/// Returns the effective configuration, including defaults and without secrets.
 fn configuration(source: &ConfigSource) -> Result<String, String> {
     let config = config::load(source, Vec::new()).map_err(|failure| failure.message)?;
     let mut value = toml::Value::try_from(&config).map_err(|error| error.to_string())?;
@@ -149,13 +150,13 @@ fn configuration(source: &ConfigSource) -> Result<String, String> {
 async fn journal() -> Result<String, String> {
     let mut command = Command::new("journalctl");
     command.args(["--unit", "weft", "--no-pager", "--output", "short-iso", "--lines", JOURNAL_LINES]);
-    let said = command
+    let result = command
         .output()
         .await
         .map_err(|error| format!("cannot run journalctl: {error}; pass a log file with --log"))?;
-    match said.status.success() {
-        true => Ok(String::from_utf8_lossy(&said.stdout).into_owned()),
-        false => Err(format!("journalctl: {}", String::from_utf8_lossy(&said.stderr).trim())),
+    match result.status.success() {
+        true => Ok(String::from_utf8_lossy(&result.stdout).into_owned()),
+        false => Err(format!("journalctl: {}", String::from_utf8_lossy(&result.stderr).trim())),
     }
 }
 
@@ -178,13 +179,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_secret_of_a_node_is_in_its_archive() {
+    fn archive_contains_no_secrets() {
         const TOKEN: &str = "weft_0123456789abcdef_5ec2e7";
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("weft.toml");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = directory.path().join("weft.toml");
         let text = "[telemetry]\notlp_endpoint = \"http://me:5ec2e7@collector:4317\"\n[node]\nzone = \"cellar\"\n";
         std::fs::write(&file, text).expect("it is written");
-        let log = folder.path().join("node.log");
+        let log = directory.path().join("node.log");
         std::fs::write(&log, format!("INFO refused, token={TOKEN}\nINFO ready\n")).expect("it is written");
 
         let mut bundle = Bundle::new("bundle");
@@ -192,12 +193,12 @@ mod tests {
         bundle.add("logs/node.log", end_of(&log));
         bundle.add("nodes/n2/metrics.txt", Err(format!("https://n2/?token={TOKEN} does not answer")));
         let mut archive = Vec::new();
-        bundle.write(&mut archive).expect("memory takes it");
+        bundle.write(&mut archive).expect("writing to memory succeeds");
 
         let mut names = Vec::new();
         let mut all = String::new();
         for entry in tar::Archive::new(GzDecoder::new(&*archive)).entries().expect("an archive") {
-            let mut entry = entry.expect("it is whole");
+            let mut entry = entry.expect("a complete entry");
             names.push(entry.path().expect("a name").display().to_string());
             entry.read_to_string(&mut all).expect("text");
         }

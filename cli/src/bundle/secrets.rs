@@ -1,15 +1,17 @@
-//! What nobody else may read is left out of what is given away.
+//! Redacts secrets from the files of a support bundle.
 
 use weft_batch::{LEFT_OUT, shown_url};
 
-/// Words in the names of keys whose values are secret. Files are named, not read.
+/// A configuration key whose name contains one of these words has a secret value. Keys that end in `_file` hold only a
+/// path, and are kept.
 const SECRET_KEYS: [&str; 5] = ["secret", "password", "passphrase", "token", "credential"];
-/// After these words comes something secret.
+/// Authorization schemes. The word after one of them is a credential.
 const SCHEMES: [&str; 2] = ["bearer", "basic"];
-/// Hex digits of a token's id, behind its prefix.
+/// Number of hex digits of a token's ID, which follows the prefix `weft_`.
 const TOKEN_ID_DIGITS: usize = 16;
 
-/// A text without private keys, tokens, passwords, and without what URLs have before their host and behind their path.
+/// Redacts private keys, tokens, credentials after an authorization scheme, and the user information, query and
+/// fragment of URLs.
 pub(super) fn scrub(text: &str) -> String {
     let text = without_private_keys(text);
     let mut clean = String::with_capacity(text.len());
@@ -23,11 +25,11 @@ pub(super) fn scrub(text: &str) -> String {
             false => clean.push_str(&scrub_word(word)),
         }
         clean.push_str(separator);
-        // It may stand behind the name of its field.
+        // The scheme may be attached to its field name, as in `authorization=Basic`.
         let last = word.rsplit(['=', ':']).next().unwrap_or_default();
         let is_scheme = SCHEMES.iter().any(|scheme| last.eq_ignore_ascii_case(scheme));
         after_scheme = is_scheme || (after_scheme && word.is_empty());
-        // A comma does not end it.
+        // A comma separates words here, but does not end a URL's query.
         let has_query = word.split_once("://").is_some_and(|(_, rest)| rest.contains(['?', '#']));
         in_query = separator == "," && (in_query || has_query);
     }
@@ -43,7 +45,7 @@ fn scrub_word(word: &str) -> String {
     shown_url(word)
 }
 
-/// Whether a token goes on here: `weft_` alone begins the name of a metric.
+/// Whether `text` starts with a token ID. The prefix `weft_` is not enough, because metric names have it too.
 fn is_token_id(text: &str) -> bool {
     text.bytes().take_while(u8::is_ascii_hexdigit).count() >= TOKEN_ID_DIGITS
 }
@@ -59,14 +61,14 @@ fn without_private_keys(text: &str) -> String {
     }) {
         clean.push_str(&rest[..start]);
         clean.push_str(LEFT_OUT);
-        // The label stands at both ends; a key that is cut off has no other.
+        // The label occurs in both the BEGIN and the END line. If the END line is missing, redact the rest of the text.
         let behind = rest[start..].match_indices(END).nth(1).map(|(at, end)| start + at + end.len());
         rest = behind.map_or("", |behind| &rest[behind..]);
     }
     clean + rest
 }
 
-/// A configuration without the values of keys that are secret by their name.
+/// Redacts the values of configuration keys whose names mark them as secret.
 pub(super) fn hide(value: &mut toml::Value) {
     match value {
         toml::Value::Table(table) => {
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_left_out_and_the_rest_stays() {
+    fn redacts_secrets_and_keeps_other_text() {
         for (text, clean) in [
             ("weft_calls_open 7\n", "weft_calls_open 7\n"),
             ("a weft_0123456789abcdef_00ff, b", "a (left out), b"),

@@ -1,4 +1,4 @@
-//! `weft ca rotate`: takes people through the roll-over of an authority.
+//! `weft ca rotate`: runs the steps of a CA rotation, and prints instructions for each.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use crate::args::{CaFolders, Rotate};
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Where a node shows what it believes.
-const LOOK: &str = "curl -s localhost:7403/metrics | grep '^weft_link_authority'";
+/// The command that shows which CAs a node trusts.
+const LOOK/*=>VERIFY_COMMAND*/: &str = "curl -s localhost:7403/metrics | grep '^weft_link_authority'";
 
-/// What a step has done, and what people do now.
+/// The result of a step, and the operator's next actions.
 struct Guide {
-    /// The new authority's id.
+    /// The new CA's ID.
     authority: String,
     done: String,
-    /// What is to be copied where.
+    /// The files to copy, and their destination.
     copy: String,
-    /// What each node shows once it uses that.
+    /// The metrics that each node shows once it uses the copied files.
     seen: String,
     next: Option<String>,
 }
@@ -54,16 +54,16 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
         Rotate::Renew { names, folders, days } => {
             let out = out(&folders);
             let valid = Duration::from_secs(u64::from(days) * 86_400);
-            let (authority, made) = Rollover::new(host, &folders.dir).renew(&names, out, valid)?;
+            let (authority, issued) = Rollover::new(host, &folders.dir).renew(&names, out, valid)?;
             authorities(&folders)?;
             Ok(Guide {
-                done: match made.is_empty() {
+                done: match issued.is_empty() {
                     true => format!(
                         "no certificates were issued: {} has none from the old CA; pass the names of \
                          other nodes as arguments",
                         out.display()
                     ),
-                    false => format!("issued certificates from the new CA {authority} for {}", made.join(", ")),
+                    false => format!("issued certificates from the new CA {authority} for {}", issued.join(", ")),
                 },
                 copy: format!("{0}/NAME.pem and {0}/NAME.key to each node, as its tls.cert and tls.key", out.display()),
                 seen: format!("on every node, the line with {authority} must end in 2"),
@@ -84,27 +84,27 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
     }
 }
 
-/// Puts the authorities where nodes' files are, and says where they go from there.
-fn authorities(folders: &CaFolders) -> Result<String, Failure> {
-    let given = out(folders).join("ca.pem");
-    let believed = std::fs::read(folders.dir.join("ca.pem"))?;
-    // Both may be one file, which would be empty for a moment if it were written over.
-    if std::fs::read(&given).ok().as_ref() != Some(&believed) {
-        std::fs::create_dir_all(out(folders))?;
-        std::fs::write(&given, &believed).map_err(|error| Failure::failed(format!("{}: {error}", given.display())))?;
+/// Copies the trusted CA certificates to the output directory, and returns the instruction for distributing them.
+fn authorities/*=>export_trusted_cas*/(directories: &CaFolders) -> Result<String, Failure> {
+    let destination = out(directories).join("ca.pem");
+    let trusted = std::fs::read(directories.dir.join("ca.pem"))?;
+    // Source and destination may be the same file, which would be briefly empty if it were overwritten.
+    if std::fs::read(&destination).ok().as_ref() != Some(&trusted) {
+        std::fs::create_dir_all(out(directories))?;
+        std::fs::write(&destination, &trusted).map_err(|error| Failure::failed(format!("{}: {error}", destination.display())))?;
     }
-    Ok(format!("{} to every node, as its tls.ca", given.display()))
+    Ok(format!("{} to every node, as its tls.ca", destination.display()))
 }
 
-/// The folder for what nodes need.
-fn out(folders: &CaFolders) -> &Path {
-    folders.out.as_deref().unwrap_or(&folders.dir)
+/// Returns the output directory for the files that nodes need.
+fn out(directories: &CaFolders) -> &Path {
+    directories.out.as_deref().unwrap_or(&directories.dir)
 }
 
-/// The command of a step for the same folders.
-fn command_of(step: &str, folders: &CaFolders) -> String {
-    let out = folders.out.as_ref().map_or_else(String::new, |out| format!(" --out {}", out.display()));
-    format!("weft ca rotate {step} --dir {}{out}", folders.dir.display())
+/// Returns the command line of a step, with the same directories.
+fn command_of(step: &str, directories: &CaFolders) -> String {
+    let out = directories.out.as_ref().map_or_else(String::new, |out| format!(" --out {}", out.display()));
+    format!("weft ca rotate {step} --dir {}{out}", directories.dir.display())
 }
 
 #[cfg(test)]
@@ -118,15 +118,15 @@ mod tests {
     use crate::ca::ensure;
 
     #[test]
-    fn nodes_are_added_in_the_middle_of_it() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let dir = folder.path().join("ca");
-        let out = folder.path().join("out");
+    fn issues_node_certificates_during_rotation() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let dir = directory.path().join("ca");
+        let out = directory.path().join("out");
         let host = Production::new(Arc::new(OsDisk));
-        let add = |name: &str| ensure(&host, &[name.to_owned()], &dir, &out).expect("the same authority");
+        let add = |name: &str| ensure(&host, &[name.to_owned()], &dir, &out).expect("the same CA");
         let folders = CaFolders { dir: dir.clone(), out: Some(out.clone()) };
         add("n1");
-        let begun = step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new authority");
+        let begun = step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new CA");
         assert!(begun.next.expect("two more steps").starts_with("weft ca rotate renew --dir "));
         assert_eq!(add("n2"), ["n2"]);
         let renewed = step(&host, Rotate::Renew { names: Vec::new(), folders: folders.clone(), days: 30 });
@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn certificates_that_lie_beside_the_authority_are_renewed_into_another_folder() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let dir = folder.path().join("ca");
-        let out = folder.path().join("out");
+    fn renews_certificates_from_ca_directory_into_output_directory() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let dir = directory.path().join("ca");
+        let out = directory.path().join("out");
         let host = Production::new(Arc::new(OsDisk));
-        ensure(&host, &["n1".to_owned()], &dir, &dir).expect("an authority");
+        ensure(&host, &["n1".to_owned()], &dir, &dir).expect("a CA");
         let folders = CaFolders { dir, out: Some(out.clone()) };
-        step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new authority");
+        step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new CA");
         let renewed = step(&host, Rotate::Renew { names: Vec::new(), folders, days: 30 });
         assert!(renewed.unwrap_or_else(|why| panic!("{}", why.message)).done.ends_with("for n1"));
         assert!(host.disk().exists(&out.join("n1.key")));

@@ -1,4 +1,4 @@
-//! `weft call`: one call of a user's service, with JSON, by the service's own reflection or its .proto files.
+//! `weft call`: calls a gRPC method with JSON, using the service's reflection or its .proto files.
 
 mod proto_file;
 
@@ -22,9 +22,9 @@ use weft_node::reflection::{self, Dynamic, Grpc, Undescribed};
 
 /// The largest message sent or received.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// The metadata that names the namespace of a call.
+/// The gRPC metadata key that names the namespace of a call.
 const NAMESPACE: &str = "weft-namespace";
-/// Messages between stdin and the call.
+/// Number of request messages buffered between the input and the call.
 const WAITING_MAX: usize = 16;
 
 pub(crate) async fn run(call: Call, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -77,8 +77,8 @@ impl Requests {
     }
 }
 
-/// How a service is called that has no methods.
-async fn of_http(service: &str, target: &Target) -> Failure {
+/// Returns the error for an HTTP service, which has no methods. It suggests a `curl` command.
+async fn of_http/*=>http_service_error*/(service: &str, target: &Target) -> Failure {
     let described = match target.connect().await {
         Ok(client) => client.services().describe(service).await.map_err(Failure::from),
         Err(failure) => Err(failure),
@@ -94,7 +94,7 @@ async fn of_http(service: &str, target: &Target) -> Failure {
     }
 }
 
-/// The command for a request to a route, as "http://shop.example/cart".
+/// Returns the `curl` command for a route such as "http://shop.example/cart".
 fn curl(server: &str, route: &str) -> String {
     let route = route.strip_prefix("http://").unwrap_or(route);
     let (host, path) = route.split_at(route.find('/').unwrap_or(route.len()));
@@ -106,7 +106,7 @@ fn curl(server: &str, route: &str) -> String {
     }
 }
 
-/// The descriptor of a service, as it tells it itself.
+/// Fetches a service's descriptor by gRPC reflection.
 pub(super) async fn describe(
     channel: Channel,
     service: &str,
@@ -154,8 +154,8 @@ fn list(service: &ServiceDescriptor, output: &mut Output) -> Result<(), Failure>
     output.table(&["method", "request", "response"], service.methods().map(row).collect())
 }
 
-/// Makes the call and prints each message of the answer as one line of JSON.
-async fn make(
+/// Performs the call, and prints each response message as one line of JSON.
+async fn make/*=>invoke*/(
     call: &Call,
     input: Requests,
     method: &MethodDescriptor,
@@ -174,9 +174,9 @@ async fn make(
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         client.ready().await.map_err(|error| Failure::unreachable(chain(error)))?;
-        let answer = client.streaming(request, path, Dynamic::new(method)).await.map_err(|it| Failure::status(&it))?;
-        let mut answers = answer.into_inner();
-        while let Some(message) = answers.message().await.map_err(|it| Failure::status(&it))? {
+        let response = client.streaming(request, path, Dynamic::new(method)).await.map_err(|it| Failure::status(&it))?;
+        let mut responses = response.into_inner();
+        while let Some(message) = responses.message().await.map_err(|it| Failure::status(&it))? {
             let json = serde_json::to_value(&message);
             output.document(
                 json.map_err(|error| Failure::failed(format!("cannot convert the response to JSON: {error}")))?,
@@ -185,7 +185,7 @@ async fn make(
         }
         Ok(())
     };
-    // What is wrong with the input ends the call; the end of the input does not.
+    // An input error aborts the call, but the end of the input does not.
     let feeding = async {
         match feeding.await {
             Ok(()) => std::future::pending().await,
@@ -199,8 +199,9 @@ async fn make(
     ended.unwrap_or_else(|_| Err(Failure::late("the call did not finish", call.timeout)))
 }
 
-/// Sends the messages of `bodies`, each JSON values one after the other, or those of stdin if it is `-`. Without any, or with an
-/// empty stdin alone, a method that takes one message gets an empty one.
+/// Sends the request messages. Each of `bodies` is a sequence of JSON values, or `-` for the lines of stdin.
+///
+/// Without any message, one empty message is sent, unless the method is client-streaming and was given an empty stdin.
 async fn feed(
     Requests { flag, bodies }: Requests,
     method: MethodDescriptor,
@@ -210,17 +211,17 @@ async fn feed(
         let mut sent = 0;
         let streams = method.is_client_streaming();
         let given = !bodies.is_empty();
-        let mut send = |text: &str, place: &str| {
+        let mut send = |text: &str, source: &str| {
             for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
-                let value = value.map_err(|error| Failure::invalid(format!("{place} is not JSON: {error}")))?;
+                let value = value.map_err(|error| Failure::invalid(format!("{source} is not JSON: {error}")))?;
                 sent += 1;
                 if sent > 1 && !streams {
                     return Err(Failure::invalid(format!(
-                        "{} accepts only one request message, but {place} contains another",
+                        "{} accepts only one request message, but {source} contains another",
                         method.name()
                     )));
                 }
-                let message = message(&method.input(), value).map_err(|error| error.context(place))?;
+                let message = message(&method.input(), value).map_err(|error| error.context(source))?;
                 if messages.blocking_send(message).is_err() {
                     return Ok(false);
                 }
@@ -265,18 +266,18 @@ pub(super) fn metadata(headers: &[String], namespace: &str) -> Result<MetadataMa
         metadata.insert(NAMESPACE, value);
     }
     for header in headers {
-        let wrong = |why: &str| Failure::invalid(format!("--header {header}: {why}"));
-        let (name, value) = header.split_once('=').ok_or_else(|| wrong("expected NAME=VALUE"))?;
+        let invalid = |why: &str| Failure::invalid(format!("--header {header}: {why}"));
+        let (name, value) = header.split_once('=').ok_or_else(|| invalid("expected NAME=VALUE"))?;
         let name = name.to_ascii_lowercase();
         if name.ends_with("-bin") {
-            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| wrong("invalid metadata name"))?;
-            let bytes = super::encode::decode(value).map_err(|error| wrong(&error))?;
+            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| invalid("invalid metadata name"))?;
+            let bytes = super::encode::decode(value).map_err(|error| invalid(&error))?;
             metadata.append_bin(key, MetadataValue::from_bytes(&bytes));
         } else {
-            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| wrong("invalid metadata name"))?;
+            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| invalid("invalid metadata name"))?;
             let value = value
                 .parse()
-                .map_err(|_| wrong("the value contains characters that are not allowed in gRPC metadata"))?;
+                .map_err(|_| invalid("the value contains characters that are not allowed in gRPC metadata"))?;
             metadata.append(key, value);
         }
     }
@@ -289,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    /// How many messages a method of the API gets.
+    /// Returns the number of messages that `feed` sends to a method of Weft's own API.
     async fn fed(method: &str, bodies: &[&str]) -> Result<usize, String> {
         let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("good descriptors");
         let events = pool.get_service_by_name("weft.v1.Events").expect("it is there");
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn an_http_service_is_asked_by_its_route() {
+    fn suggests_curl_command_for_http_route() {
         let host = curl("127.0.0.1:7400", "http://shop.example");
         assert_eq!(host, "curl http://127.0.0.1:7400/ -H 'host: shop.example'");
         assert_eq!(curl("https://n1:7400", "http://*/cart"), "curl https://n1:7400/cart");

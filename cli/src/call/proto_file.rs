@@ -1,4 +1,4 @@
-//! A service as its .proto files describe it, for servers without reflection.
+//! Reads a service's descriptor from .proto files, for servers without reflection.
 
 use std::path::{Path, PathBuf};
 
@@ -6,18 +6,19 @@ use prost_reflect::{DescriptorPool, ServiceDescriptor};
 
 use super::super::failure::Failure;
 
-/// The descriptor of `service`, from `file` and what it imports, which is looked for in `folders` and beside the file.
-pub(super) fn read(file: &Path, folders: &[PathBuf], service: &str) -> Result<ServiceDescriptor, Failure> {
-    let beside = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let folders = folders.iter().map(PathBuf::as_path).chain([beside]);
-    let wrong = |error: &dyn std::fmt::Display| Failure::invalid(format!("--proto {}: {error}", file.display()));
-    let files = protox::compile([file], folders).map_err(|error| wrong(&error))?;
+/// Compiles `file` and returns the descriptor of `service`. Imports are resolved in `include_dirs`, then in the file's
+/// own directory.
+pub(super) fn read(file: &Path, include_dirs: &[PathBuf], service: &str) -> Result<ServiceDescriptor, Failure> {
+    let beside = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let include_dirs = include_dirs.iter().map(PathBuf::as_path).chain([beside]);
+    let invalid = |error: &dyn std::fmt::Display| Failure::invalid(format!("--proto {}: {error}", file.display()));
+    let files = protox::compile([file], include_dirs).map_err(|error| invalid(&error))?;
     let mut pool = DescriptorPool::new();
-    pool.add_file_descriptor_set(files).map_err(|error| wrong(&error))?;
+    pool.add_file_descriptor_set(files).map_err(|error| invalid(&error))?;
     pool.get_service_by_name(service).ok_or_else(|| {
         let known: Vec<String> = pool.services().map(|service| service.full_name().to_owned()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        wrong(&format_args!("service {service} is not defined; defined services: {known}"))
+        invalid(&format_args!("service {service} is not defined; defined services: {known}"))
     })
 }
 
@@ -26,10 +27,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_found_with_what_its_file_imports() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn finds_service_and_resolves_imports() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text).expect("write");
             path
         };

@@ -1,4 +1,4 @@
-//! What a node on this machine measures, and what the kernel says of the way to its peers.
+//! Collects the measurements of a local node: its metrics, and the MTU of the kernel's routes to its peers.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,13 +6,13 @@ use weft_cluster::operate::check::Measures;
 use weft_console::measures::{Measure, read, value};
 use weft_sdk::Member;
 
-/// The node's name, as its metrics have it.
+/// Returns the node's name from its metrics.
 pub(crate) fn name(page: &str) -> String {
     let build = read(page).find(|measure| measure.name == "weft_build_info");
     build.map(|measure| measure.label("node").to_owned()).unwrap_or_default()
 }
 
-/// What a page of metrics says of the node and its machine.
+/// Extracts the measurements of a node and its machine from its metrics page.
 pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
     let clock = |measure: Measure<'_>| {
         (measure.name == "weft_link_clock_ahead_seconds").then(|| (measure.label("peer").to_owned(), measure.value))
@@ -23,7 +23,7 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
     let mtu = || Some((value(page, "weft_link_mtu_bytes").filter(|mtu| *mtu > 0.0)?, carried(members)?));
     Measures {
         clocks: read(page).filter_map(clock).collect(),
-        // A port without TLS has no certificate, and says 0.
+        // A port without TLS has no certificate, and reports 0 days.
         certificates: ["link", "api", "admin", "thrift", "kafka"]
             .into_iter()
             .filter_map(certificate)
@@ -37,8 +37,8 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
     }
 }
 
-/// The least that the interfaces carry which lead to the members, in bytes.
-fn carried(members: &[Member]) -> Option<f64> {
+/// Returns the smallest MTU, in bytes, of the network interfaces that route to the members.
+fn carried/*=>interface_mtu_min*/(members: &[Member]) -> Option<f64> {
     let routes = std::fs::read_to_string("/proc/net/route").ok()?;
     let addresses = members.iter().filter_map(|member| member.peer_address.parse::<SocketAddr>().ok());
     let interfaces = addresses.filter_map(|address| interface(&routes, address.ip()));
@@ -47,13 +47,13 @@ fn carried(members: &[Member]) -> Option<f64> {
     interfaces.filter_map(mtu).reduce(f64::min)
 }
 
-/// The interface that leads to an address, by the kernel's table of routes (/proc/net/route: IPv4 only).
+/// Returns the interface that routes to an address, given the contents of `/proc/net/route`, which covers only IPv4.
 fn interface(routes: &str, to: IpAddr) -> Option<&str> {
     let IpAddr::V4(to) = to else { return None };
     if to.is_loopback() {
         return None;
     }
-    // Addresses are written as the machine has them in memory.
+    // The file prints addresses as hex integers in native byte order.
     let number =
         |text: &str| u32::from_str_radix(text, 16).ok().map(|raw| u32::from(Ipv4Addr::from(raw.to_ne_bytes())));
     let leads = routes.lines().skip(1).filter_map(|line| {
@@ -74,15 +74,15 @@ mod tests {
         wg0\t0000010A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
 
     #[test]
-    fn the_narrowest_route_leads_to_a_peer() {
+    fn selects_most_specific_route() {
         let to = |address: [u8; 4]| interface(ROUTES, IpAddr::from(address));
-        // 10.1.0.0/24 is written backwards on the machines that Weft runs on.
+        // `ROUTES` has 10.1.0.0/24 in little-endian order, as on all supported machines.
         assert_eq!([to([10, 1, 0, 7]), to([10, 2, 0, 7]), to([127, 0, 0, 1])], [Some("wg0"), Some("eth0"), None]);
         assert_eq!(interface("", IpAddr::from([10, 1, 0, 7])), None);
     }
 
     #[test]
-    fn a_page_of_metrics_says_how_a_node_is() {
+    fn extracts_measurements_from_metrics() {
         let page = "weft_build_info{version=\"0.1.0\",node=\"n1\"} 1\n\
             weft_link_clock_ahead_seconds{peer=\"n2\"} -0.25\n\
             weft_link_certificate_days_left 90\nweft_api_certificate_days_left 0\n\

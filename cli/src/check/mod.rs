@@ -1,4 +1,4 @@
-//! `weft check`: what is wrong with a deployment, and how to mend it. What is good and what is bad, `cluster::operate` says.
+//! `weft check`: reports the problems of a deployment, with their remedies. The rules are in `weft_cluster::operate`.
 
 pub(super) mod machine;
 mod warnings;
@@ -20,12 +20,13 @@ use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
 
-/// How long a node may take to answer a stranger, and how many are asked at a time.
+/// Time limit for a node to respond to an unauthenticated probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of nodes that are probed concurrently.
 const PROBES_AT_ONCE: usize = 64;
 
-/// A finding, and the node that it is of; none: it is of the cluster.
-pub(super) struct Found {
+/// A finding and the node that it concerns. `node` is empty for a finding about the whole cluster.
+pub(super) struct Found/*=>NodeFinding*/ {
     node: String,
     finding: Finding,
 }
@@ -47,9 +48,9 @@ pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> R
     if bad.is_empty() { Ok(()) } else { Err(Failure::failed(format!("failed checks: {}", bad.join(", ")))) }
 }
 
-/// What is found of the cluster, and of the machines of the nodes that listen for operators on these addresses; and why nothing is
-/// known of some.
-pub(super) async fn look(
+/// Checks the cluster, and the machines of the nodes whose admin ports are `nodes`. Returns the findings, and the
+/// reason for each node that could not be checked.
+pub(super) async fn look/*=>collect_findings*/(
     status: &ClusterStatus,
     members: &[Member],
     nodes: &[SocketAddr],
@@ -85,25 +86,26 @@ async fn services(target: &Target) -> Vec<Finding> {
     findings
 }
 
-/// Asks each node for the roles, as a stranger. One that cannot be reached from here, or not without a certificate, says nothing.
+/// Probes whether each node enforces access control, by listing the roles without credentials. A node that is
+/// unreachable, or requires a client certificate, gives no result.
 async fn access(members: &[Member], target: &Target) -> Option<Finding> {
-    let ask = async |member: &Member| {
-        let stranger = target.stranger(&member.client_address, PROBE_TIMEOUT).ok()?;
-        match stranger.access().roles().await.map_err(|error| error.code()) {
+    let probe = async |member: &Member| {
+        let anonymous = target.stranger(&member.client_address, PROBE_TIMEOUT).ok()?;
+        match anonymous.access().roles().await.map_err(|error| error.code()) {
             Ok(_) => Some((member.name.clone(), true)),
             Err(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) => Some((member.name.clone(), false)),
             Err(_) => None,
         }
     };
-    let asks: Vec<_> = members.iter().filter(|member| member.state() == MemberState::Alive).map(ask).collect();
-    let answers: Vec<_> = futures::stream::iter(asks).buffered(PROBES_AT_ONCE).collect().await;
-    let those = |is_open: bool| {
-        answers.iter().flatten().filter(|it| it.1 == is_open).map(|it| it.0.clone()).collect::<Vec<_>>()
+    let probes: Vec<_> = members.iter().filter(|member| member.state() == MemberState::Alive).map(probe).collect();
+    let results: Vec<_> = futures::stream::iter(probes).buffered(PROBES_AT_ONCE).collect().await;
+    let names = |is_open: bool| {
+        results.iter().flatten().filter(|it| it.1 == is_open).map(|it| it.0.clone()).collect::<Vec<_>>()
     };
-    check::access(&those(true), &those(false))
+    check::access(&names(true), &names(false))
 }
 
-/// The same for machines.
+/// Returns the findings for `--json`.
 pub(super) fn json(found: &[Found]) -> Value {
     let object = |Found { node, finding }: &Found| {
         let Finding { about, verdict, said, mend } = finding;

@@ -1,4 +1,4 @@
-//! The file of contexts: one for each user, which nobody else can read.
+//! The contexts file. Each user has one, and only that user can read it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -11,28 +11,28 @@ use serde::{Deserialize, Serialize};
 use crate::args::TargetFlags;
 use crate::failure::Failure;
 
-/// The file's place in the folder of the user's configuration.
+/// The file's path within the user's configuration directory.
 const FILE: &str = "weft/contexts.toml";
 
-/// What the file holds.
+/// The contents of the contexts file.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Contexts {
-    /// Where it is read from; empty: this user has no folder for it.
+    /// The file's path. Empty if the user has no configuration directory.
     #[serde(skip)]
     file: PathBuf,
-    /// The context that commands take which name none.
+    /// The context that commands use by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<String>,
-    /// All of them, by their names.
+    /// All contexts, by name.
     pub(crate) contexts: BTreeMap<String, TargetFlags>,
 }
 
 impl Contexts {
-    /// Reads the user's own file. Without one there are no contexts.
+    /// Reads the user's contexts file. A missing file means that there are no contexts.
     ///
     /// # Errors
-    /// Names the file and what is wrong with it.
+    /// Names the file and the problem.
     pub(crate) fn open() -> Result<Contexts, Failure> {
         place().map_or_else(|| Ok(Contexts::default()), Contexts::read)
     }
@@ -44,15 +44,15 @@ impl Contexts {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => String::new(),
             Err(error) => return Err(wrong(&file, error)),
         };
-        // The error itself would show the line, which may have a token.
+        // Report only the message, because the full error quotes the line, which may contain a token.
         let read = toml::from_str::<Contexts>(&text).map_err(|error| wrong(&file, error.message()));
         Ok(Contexts { file, ..read? })
     }
 
-    /// What the context of this name says.
+    /// Returns the settings of the context `name`.
     ///
     /// # Errors
-    /// Names those that are there.
+    /// Fails if it does not exist, and lists the available contexts.
     pub(crate) fn get(&self, name: &str) -> Result<&TargetFlags, Failure> {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
@@ -63,23 +63,24 @@ impl Contexts {
         })
     }
 
-    /// Writes the file anew.
+    /// Rewrites the file.
     ///
     /// # Errors
     /// Names the file and why it cannot be written.
     pub(crate) fn save(&self) -> Result<(), Failure> {
-        let Some(folder) = self.file.parent() else {
+        let Some(directory) = self.file.parent() else {
             return Err(Failure::failed("cannot locate the contexts file; set HOME or XDG_CONFIG_HOME"));
         };
         let text = toml::to_string(self).map_err(|error| wrong(&self.file, error))?;
-        self.replace(folder, &text).map_err(|error| wrong(&self.file, error))
+        self.replace(directory, &text).map_err(|error| wrong(&self.file, error))
     }
 
-    /// Whoever reads it meanwhile sees the old file or the new one, and all of it.
-    fn replace(&self, folder: &Path, text: &str) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    /// Replaces the file atomically, so that a concurrent reader sees either the complete old file or the complete new
+    /// one.
+    fn replace(&self, directory: &Path, text: &str) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let new = self.file.with_extension(format!("{}.new", std::process::id()));
-        // One that was left by a process of the same number may have another mode.
+        // A file left behind by an earlier process with the same ID may have other permissions.
         match fs::remove_file(&new) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -91,13 +92,14 @@ impl Contexts {
     }
 }
 
-/// Where the user's file is. Source: XDG Base Directory Specification, which ignores paths that are not absolute.
-fn place() -> Option<PathBuf> {
-    let configured = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
-    let home = || std::env::home_dir().filter(|folder| folder.is_absolute());
+/// Returns the path of the user's contexts file. Follows the XDG Base Directory Specification, which ignores relative
+/// paths.
+fn place/*=>default_path*/() -> Option<PathBuf> {
+    let configured = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|directory| directory.is_absolute());
+    let home = || std::env::home_dir().filter(|directory| directory.is_absolute());
     Some(configured.or_else(|| Some(home()?.join(".config")))?.join(FILE))
 }
 
-fn wrong(file: &Path, why: impl std::fmt::Display) -> Failure {
+fn wrong/*=>file_error*/(file: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::failed(format!("{}: {why}", file.display()))
 }

@@ -1,4 +1,4 @@
-//! `weft context`, and what commands take from contexts.
+//! `weft context`, and the resolution of a command's connection settings from its context.
 
 mod file;
 
@@ -12,12 +12,12 @@ use super::failure::Failure;
 use super::output::Output;
 pub(crate) use file::Contexts;
 
-/// The flags of a command, and for what they leave open the context that it takes: the one that is `named`, or else the current one.
+/// Fills the unset flags from the context `named`, or else from the current context.
 ///
-/// Who names servers and no context gets nothing of the current one: its token is not for other clusters.
+/// The current context is ignored if the flags name servers, so that its token is never sent to another cluster.
 ///
 /// # Errors
-/// There is no such context; the file of contexts cannot be read.
+/// Fails if the context does not exist, or if the contexts file cannot be read.
 pub(crate) fn complete(flags: TargetFlags, named: Option<&str>) -> Result<TargetFlags, Failure> {
     if named.is_none() && !flags.server.is_empty() {
         return Ok(flags);
@@ -32,7 +32,7 @@ fn complete_from(contexts: &Contexts, flags: TargetFlags, named: Option<&str>) -
     }
 }
 
-/// `flags` and `named`: what the command line and the variables say.
+/// `flags` and `named` come from the command line and environment variables, without any context applied.
 pub(crate) fn run(
     command: Command,
     flags: TargetFlags,
@@ -73,7 +73,7 @@ pub(crate) fn run(
     }
 }
 
-/// Keeps a context, if its files are good.
+/// Saves a context, after checking that its token and TLS files are usable.
 fn add(contexts: &mut Contexts, name: &str, replace: bool, flags: TargetFlags) -> Result<(), Failure> {
     names::check("context", name).map_err(Failure::invalid)?;
     if flags.server.is_empty() {
@@ -115,7 +115,7 @@ fn list(contexts: &Contexts, named: Option<&str>, output: &mut Output) -> Result
     output.table(&["", "name", "servers", "ca", "token", "namespace"], all.map(row).collect())
 }
 
-/// Without the token.
+/// Returns a context for `--json`, without its token.
 fn object(name: &str, flags: &TargetFlags, is_current: bool) -> Value {
     json!({
         "name": name, "current": is_current, "servers": flags.server, "tls_ca": flags.tls.ca(),

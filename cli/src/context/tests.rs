@@ -1,4 +1,4 @@
-//! Contexts are kept for one user alone, and give way to flags.
+//! Tests that contexts are private to their user, and that flags override them.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -10,7 +10,7 @@ use crate::server::Target;
 
 const TOKEN: &str = "weft_00c0ffee_secret";
 
-/// What these flags say, whatever the variables do.
+/// Parses global flags, ignoring environment variables.
 fn flags(line: &str) -> TargetFlags {
     let command = Cli::command().mut_args(|arg| arg.env(None::<&'static str>));
     let matches = command.try_get_matches_from(format!("weft {line} version").split_whitespace());
@@ -18,74 +18,74 @@ fn flags(line: &str) -> TargetFlags {
     cli.unwrap_or_else(|error| panic!("{line}: {error}")).target
 }
 
-fn contexts(folder: &Path) -> Contexts {
-    Contexts::read(folder.join("weft/contexts.toml")).unwrap_or_else(|failure| panic!("{}", failure.message))
+fn contexts(directory: &Path) -> Contexts {
+    Contexts::read(directory.join("weft/contexts.toml")).unwrap_or_else(|failure| panic!("{}", failure.message))
 }
 
 #[test]
-fn what_is_added_is_there_for_its_owner_alone() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut kept = contexts(folder.path());
-    add(&mut kept, "prod", false, flags("--server n1:1,n2:1 --namespace shop")).expect("good flags");
-    let again = add(&mut kept, "prod", false, flags("--server n3:1")).expect_err("it is there");
+fn saves_context_readable_only_by_owner() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut saved = contexts(directory.path());
+    add(&mut saved, "prod", false, flags("--server n1:1,n2:1 --namespace shop")).expect("good flags");
+    let again = add(&mut saved, "prod", false, flags("--server n3:1")).expect_err("it is there");
     assert!(again.message.contains("--replace"), "{}", again.message);
-    kept.contexts.get_mut("prod").expect("it is there").token =
+    saved.contexts.get_mut("prod").expect("it is there").token =
         TokenFlags::of(&weft_sdk::Token::new(TOKEN).expect("one"));
-    kept.current = Some("prod".to_owned());
-    kept.save().expect("a file");
+    saved.current = Some("prod".to_owned());
+    saved.save().expect("a file");
 
-    let read = contexts(folder.path());
+    let read = contexts(directory.path());
     let prod = read.get("prod").expect("it is there");
     assert_eq!(prod.server, ["n1:1", "n2:1"]);
     assert_eq!(prod.namespace.as_deref(), Some("shop"));
     assert_eq!(prod.token.text().expect("a token").as_deref(), Some(TOKEN));
     assert!(!object("prod", prod, true).to_string().contains("secret"));
-    let mode = |path: &str| std::fs::metadata(folder.path().join(path)).expect("it is there").permissions().mode();
+    let mode = |path: &str| std::fs::metadata(directory.path().join(path)).expect("it is there").permissions().mode();
     assert_eq!((mode("weft") & 0o777, mode("weft/contexts.toml") & 0o777), (0o700, 0o600));
 }
 
 #[test]
-fn flags_go_before_the_context() {
-    let mut kept = Contexts::default();
+fn flags_override_context() {
+    let mut saved = Contexts::default();
     let prod = "--server n1:1 --namespace shop --token weft_1_2 --tls-ca ca.pem --tls-cert a.pem --tls-key a.key";
-    kept.contexts.insert("prod".to_owned(), flags(prod));
-    let complete = |kept: &Contexts, line: &str, named| {
-        let flags = complete_from(kept, flags(line), named).expect("it is there");
+    saved.contexts.insert("prod".to_owned(), flags(prod));
+    let complete = |saved: &Contexts, line: &str, named| {
+        let flags = complete_from(saved, flags(line), named).expect("it is there");
         Target::new(flags)
     };
-    assert_eq!(complete(&kept, "", None).servers, ["127.0.0.1:7400"], "none is current");
-    kept.current = Some("prod".to_owned());
-    let plain = complete(&kept, "", None);
+    assert_eq!(complete(&saved, "", None).servers, ["127.0.0.1:7400"], "none is current");
+    saved.current = Some("prod".to_owned());
+    let plain = complete(&saved, "", None);
     assert_eq!((plain.servers[0].as_str(), plain.namespace.as_str()), ("n1:1", "shop"));
-    let other = complete(&kept, "--server n2:1 --token-file f --namespace blue", Some("prod"));
+    let other = complete(&saved, "--server n2:1 --token-file f --namespace blue", Some("prod"));
     assert_eq!((other.servers[0].as_str(), other.namespace.as_str()), ("n2:1", "blue"));
     assert_eq!((other.token.file(), other.tls.ca()), (Some(Path::new("f")), Some(Path::new("ca.pem"))));
-    // A certificate of one and a key of another would not fit.
-    assert!(complete(&kept, "--tls-cert b.pem", None).tls().is_err());
+    // A certificate from the flags must not be paired with the context's key.
+    assert!(complete(&saved, "--tls-cert b.pem", None).tls().is_err());
 }
 
 #[test]
-fn servers_that_are_named_get_no_token_of_the_current_context() {
+fn explicit_server_does_not_get_current_contexts_token() {
     let flags = complete(flags("--server n9:1"), None).expect("no file is read");
     assert!(!flags.token.is_given() && flags.server == ["n9:1"]);
 }
 
 #[test]
-fn a_context_that_is_not_there_is_answered_with_those_that_are() {
-    let mut kept = Contexts::default();
-    let missing = |kept: &Contexts| kept.get("prd").expect_err("there is none").message;
-    assert!(missing(&kept).contains("weft context add"), "{}", missing(&kept));
+fn unknown_context_error_lists_available_contexts() {
+    let mut saved = Contexts::default();
+    let missing = |saved: &Contexts| saved.get("prd").expect_err("there is none").message;
+    assert!(missing(&saved).contains("weft context add"), "{}", missing(&saved));
     for name in ["prod", "test"] {
-        kept.contexts.insert(name.to_owned(), TargetFlags::default());
+        saved.contexts.insert(name.to_owned(), TargetFlags::default());
     }
-    assert!(missing(&kept).contains("prod, test"), "{}", missing(&kept));
+    assert!(missing(&saved).contains("prod, test"), "{}", missing(&saved));
 }
 
 #[test]
-fn a_broken_file_is_named_without_what_it_holds() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("contexts.toml");
+fn parse_error_names_file_without_quoting_it() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("contexts.toml");
     std::fs::write(&file, format!("[contexts.prod]\ntoken = \"{TOKEN}\" server = 1\n")).expect("a file");
-    let broken = Contexts::read(file).err().expect("it is no TOML").message;
+    let broken = Contexts::read(file).err().expect("invalid TOML").message;
     assert!(broken.contains("contexts.toml: ") && !broken.contains("secret"), "{broken}");
 }

@@ -1,4 +1,4 @@
-//! The administrator of `weft dev --access`: one token, which all nodes know from a file.
+//! The admin token of `weft dev --access`, which all nodes read from one file.
 
 use std::path::{Path, PathBuf};
 
@@ -9,17 +9,17 @@ use crate::failure::Failure;
 use weft_node::config::{AccessMode, Config};
 use weft_node::new_token;
 
-/// As the docs name it.
+/// The audit topic's name, as the manual uses it.
 const AUDIT_TOPIC: &str = "weft.audit";
 
-/// The token, and where it is.
+/// The admin token and its file.
 pub(super) struct Admin {
     pub(super) file: PathBuf,
     pub(super) token: Token,
 }
 
 impl Admin {
-    /// Makes the file in `dir` if it is missing.
+    /// Reads the token from its file in `dir`, and first generates the file if it does not exist.
     pub(super) fn prepare(dir: &Path, host: &dyn Host) -> Result<Admin, Failure> {
         let file = dir.join("admin.token");
         let disk = host.disk();
@@ -31,8 +31,8 @@ impl Admin {
         Ok(Admin { token: Token::read(&file)?, file })
     }
 
-    /// Has a node enforce access, know the administrator, and keep an audit.
-    pub(super) fn guard(&self, config: &mut Config) {
+    /// Enables access control, the admin token and the audit log in a node's configuration.
+    pub(super) fn guard/*=>configure*/(&self, config: &mut Config) {
         config.access.mode = AccessMode::Enforce;
         config.access.admin_token_file.clone_from(&self.file);
         config.access.audit_topic = AUDIT_TOPIC.into();
@@ -50,16 +50,16 @@ mod tests {
     use weft_node::read_admin_token;
 
     #[test]
-    fn nodes_know_the_token_that_is_printed_and_keep_it() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn admin_token_is_shared_with_nodes_and_reused() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let host = Production::new(Arc::new(OsDisk));
         let mut config = Config::default();
-        let admin = Admin::prepare(folder.path(), &host).expect("it is made");
+        let admin = Admin::prepare(directory.path(), &host).expect("it is made");
         admin.guard(&mut config);
         let known =
             read_admin_token(&OsDisk, &config.access.admin_token_file).expect("it is one").expect("it is named");
         assert!(admin.token.text().starts_with(&format!("weft_{}_", known.id)));
-        let again = Admin::prepare(folder.path(), &host).expect("it is there");
+        let again = Admin::prepare(directory.path(), &host).expect("it is there");
         assert_eq!(again.token.text(), admin.token.text());
     }
 }

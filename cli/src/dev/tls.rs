@@ -1,4 +1,4 @@
-//! TLS of `weft dev --tls`: an authority for the ports of clients alone, and one certificate for all nodes of this machine.
+//! The TLS files of `weft dev --tls`: a CA for the client-facing ports only, and one certificate that all nodes share.
 
 use std::path::{Path, PathBuf};
 
@@ -11,18 +11,19 @@ use crate::ca;
 use crate::failure::Failure;
 use weft_node::config::Config;
 
-/// What all nodes show, and whom their clients have to believe.
+/// The certificate that all nodes present, and the CA that their clients must trust.
 pub(super) struct PortFiles {
     pub(super) ca: PathBuf,
-    shown: ServerTlsConfig,
+    shown/*=>certificate*/: ServerTlsConfig,
 }
 
 impl PortFiles {
-    /// Makes what is missing in the folder `clients` of `dir`.
+    /// Creates the files that do not exist yet in the subdirectory `clients` of `dir`.
     pub(super) fn prepare(dir: &Path, host: &dyn Host) -> Result<PortFiles, Failure> {
         let dir = dir.join("clients");
         let disk = host.disk();
-        let (ca, ca_key) = (dir.join("ca.pem"), dir.join("ca.key"));
+        let ca = dir.join("ca.pem");
+        let ca_key = dir.join("ca.key");
         let authority = match disk.exists(&ca) && disk.exists(&ca_key) {
             true => Authority::load(&*disk, &ca, &ca_key)?,
             false => ca::init(host, &dir, "dev-clients", Keys::P256)?,
@@ -36,14 +37,14 @@ impl PortFiles {
         Ok(PortFiles { ca, shown: ServerTlsConfig { cert, key, ..ServerTlsConfig::default() } })
     }
 
-    /// Has every port of a node for clients show it.
-    pub(super) fn show(&self, config: &mut Config) {
+    /// Makes all client-facing ports of a node present the certificate.
+    pub(super) fn show/*=>configure*/(&self, config: &mut Config) {
         for tls in [&mut config.api.tls, &mut config.admin.tls, &mut config.thrift.tls, &mut config.kafka.tls] {
             tls.clone_from(&self.shown);
         }
     }
 
-    /// What a client needs.
+    /// Returns the TLS settings for a client.
     pub(super) fn client(&self) -> Tls {
         Tls::default().ca_file(&self.ca)
     }
@@ -59,16 +60,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_is_used_again_and_fits() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn generated_files_are_valid_and_reused() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let host = Production::new(Arc::new(OsDisk));
         let mut config = Config::default();
-        let first = PortFiles::prepare(folder.path(), &host).expect("it is made");
+        let first = PortFiles::prepare(directory.path(), &host).expect("it is made");
         first.show(&mut config);
         assert_eq!(config.tls_faults(&host), Vec::<String>::new());
         first.client().config(&[]).expect("clients can read it");
         let shown = std::fs::read(&config.admin.tls.cert).expect("it is there");
-        PortFiles::prepare(folder.path(), &host).expect("it is there");
+        PortFiles::prepare(directory.path(), &host).expect("it is there");
         assert_eq!(std::fs::read(&config.admin.tls.cert).expect("it is there"), shown);
     }
 }

@@ -1,4 +1,4 @@
-//! `weft file download`: behind a failure from where it was on.
+//! `weft file download`. After a failure, it resumes from the last byte received.
 
 use std::path::{Path, PathBuf};
 
@@ -31,30 +31,30 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     let name = text(file, "name");
     let sha256 = text(file, "sha256");
     let bytes = file["size"].as_u64().unwrap_or_default();
-    let place = Place::of(out, &name, &id)?;
+    let target_path = Place::of(out, &name, &id)?;
     let progress = progress(output.json, Some(bytes));
-    let mut taken = Download { to: place.open(output).await?, hash: Sha256::new(), bytes: 0 };
-    let fetched = fetch(&mut nodes, &id, bytes, &mut taken, &progress).await;
+    let mut download = Download { to: target_path.open(output).await?, hash: Sha256::new(), bytes: 0 };
+    let fetched = fetch(&mut nodes, &id, bytes, &mut download, &progress).await;
     progress.finish_and_clear();
     let whole = fetched.and_then(|()| {
-        let came = encode::hex(&taken.hash.finalize());
-        let wrong = || Failure::failed(format!("file {id} is corrupt: its SHA-256 is {came}, expected {sha256}"));
-        if came == sha256 { Ok(()) } else { Err(wrong()) }
+        let actual = encode::hex(&download.hash.finalize());
+        let corrupt = || Failure::failed(format!("file {id} is corrupt: its SHA-256 is {actual}, expected {sha256}"));
+        if actual == sha256 { Ok(()) } else { Err(corrupt()) }
     });
     if let Err(failure) = whole {
-        place.give_up();
+        target_path.give_up();
         return Err(failure);
     }
-    place.keep()?;
-    let Place::File { path, .. } = &place else { return Ok(()) };
+    target_path.keep()?;
+    let Place::File { path, .. } = &target_path else { return Ok(()) };
     let shown = json!({"id": id, "name": name, "path": path.display().to_string(), "size": bytes, "sha256": sha256});
     output.say(&shown, format_args!("saved {} ({})", path.display(), size(bytes)))
 }
 
-/// Where a file goes.
-enum Place {
+/// The destination of a download.
+enum Place/*=>DownloadTarget*/ {
     Stdout,
-    /// `part`: where it is until it is whole.
+    /// The data is written to `part`, and renamed to `path` once it is complete.
     File {
         path: PathBuf,
         part: PathBuf,
@@ -66,7 +66,7 @@ impl Place {
         if out == Some(Path::new("-")) {
             return Ok(Place::Stdout);
         }
-        // A name that leads elsewhere is none.
+        // Use only the last component of the name, so that it cannot point outside the target directory.
         let own = Path::new(name).file_name().unwrap_or(id.as_ref());
         let path = match out {
             None if Path::new(own).exists() => {
@@ -74,7 +74,7 @@ impl Place {
                 return Err(Failure::failed(message));
             }
             None => PathBuf::from(own),
-            Some(folder) if folder.is_dir() => folder.join(own),
+            Some(directory) if directory.is_dir() => directory.join(own),
             Some(path) => path.to_owned(),
         };
         // A device or a pipe is written to, not replaced.
@@ -92,33 +92,33 @@ impl Place {
         Ok(Destination::File(file.map_err(|error| Failure::from(error).context(&part.display().to_string()))?))
     }
 
-    /// The file is whole.
-    fn keep(&self) -> Result<(), Failure> {
+    /// Moves the complete file to its final path.
+    fn keep/*=>commit*/(&self) -> Result<(), Failure> {
         match self {
             Place::File { path, part } if path != part => Ok(std::fs::rename(part, path)?),
             _ => Ok(()),
         }
     }
 
-    /// Nobody shall take a part for the file.
-    fn give_up(&self) {
+    /// Deletes the partial file, so that it is not mistaken for the complete one.
+    fn give_up/*=>discard*/(&self) {
         if let Place::File { path, part } = self
             && path != part
         {
-            // The failure that led here is told; this one would say no more.
+            // The failure that caused this is reported, and an error here would add nothing.
             let _ = std::fs::remove_file(part);
         }
     }
 }
 
-/// What has come of a file.
+/// The progress of a download: its destination, and the hash and count of the bytes received.
 struct Download<'a> {
     to: Destination<'a>,
     hash: Sha256,
     bytes: u64,
 }
 
-/// An open [`Place`].
+/// An open [`DownloadTarget`].
 enum Destination<'a> {
     Stdout(&'a mut Output),
     File(tokio::fs::File),
@@ -140,41 +140,41 @@ impl Destination<'_> {
     }
 }
 
-/// Takes a file of `size` bytes, from as many nodes as that needs.
+/// Downloads a file of `size` bytes, and resumes on the next node after each failure.
 async fn fetch(
     nodes: &mut Nodes,
     id: &str,
     size: u64,
-    taken: &mut Download<'_>,
+    download: &mut Download<'_>,
     progress: &ProgressBar,
 ) -> Result<(), Failure> {
-    while taken.bytes < size {
-        let before = taken.bytes;
-        let failed = part(nodes, id, taken, progress).await.err();
-        if taken.bytes > before {
+    while download.bytes < size {
+        let before = download.bytes;
+        let failed = part(nodes, id, download, progress).await.err();
+        if download.bytes > before {
             nodes.came_further();
         }
-        if taken.bytes < size {
+        if download.bytes < size {
             nodes.next(failed.unwrap_or_else(|| Failure::lost("the download was interrupted"))).await?;
         }
     }
-    taken.to.flush().await
+    download.to.flush().await
 }
 
-/// Takes what one node gives of what is missing.
-async fn part(nodes: &mut Nodes, id: &str, taken: &mut Download<'_>, progress: &ProgressBar) -> Result<(), Failure> {
+/// Downloads as much of the remainder as the current node delivers.
+async fn part(nodes: &mut Nodes, id: &str, download: &mut Download<'_>, progress: &ProgressBar) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/files/{}", encoded(id)));
-    let request = request.header("range", format!("bytes={}-", taken.bytes)).body(Body::empty());
+    let request = request.header("range", format!("bytes={}-", download.bytes)).body(Body::empty());
     let response = nodes.ask(request.map_err(unwritable)?).await?;
     if response.status() != StatusCode::PARTIAL_CONTENT {
         return Err(refusal(response).await);
     }
     let mut parts = response.into_body().into_data_stream();
     while let Some(bytes) = parts.try_next().await.map_err(|status| Failure::lost(status.message()))? {
-        taken.to.write_all(&bytes).await?;
-        taken.hash.update(&bytes);
-        taken.bytes += bytes.len() as u64;
-        progress.set_position(taken.bytes);
+        download.to.write_all(&bytes).await?;
+        download.hash.update(&bytes);
+        download.bytes += bytes.len() as u64;
+        progress.set_position(download.bytes);
     }
     Ok(())
 }
@@ -184,16 +184,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_goes_where_it_is_told_to_and_nowhere_else() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = |out: &Path, name: &str| match Place::of(Some(out), name, "3-0-19").expect("a place") {
+    fn file_name_cannot_escape_target_directory() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = |out: &Path, name: &str| match Place::of(Some(out), name, "3-0-19").expect("a target") {
             Place::Stdout => None,
             Place::File { path, part } => Some((path, part)),
         };
         assert!(path(Path::new("-"), "a").is_none());
-        let within = |name: &str| folder.path().join(name);
-        assert_eq!(path(folder.path(), "../../a"), Some((within("a"), within("a.part"))));
-        assert_eq!(path(folder.path(), ".."), Some((within("3-0-19"), within("3-0-19.part"))));
+        let within = |name: &str| directory.path().join(name);
+        assert_eq!(path(directory.path(), "../../a"), Some((within("a"), within("a.part"))));
+        assert_eq!(path(directory.path(), ".."), Some((within("3-0-19"), within("3-0-19.part"))));
         assert_eq!(path(&within("b"), "a"), Some((within("b"), within("b.part"))));
         let device = PathBuf::from("/dev/null");
         assert_eq!(path(&device, "a"), Some((device.clone(), device.clone())));

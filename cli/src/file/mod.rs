@@ -1,4 +1,4 @@
-//! `weft file`: over HTTP, as any other client of files.
+//! `weft file`. It uses the HTTP API, like any other client of files.
 
 mod download;
 mod nodes;
@@ -18,7 +18,7 @@ use super::output::{Output, plural};
 use super::schedule::date;
 use super::server::Target;
 
-/// The events that say that a file is there.
+/// The filter for the events that announce a stored file.
 const FILES: &str = "type = dev.weft.file";
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -30,15 +30,15 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     }
 }
 
-/// Reads the events that told of the files.
+/// Lists a topic's files by reading the events that announce them.
 async fn list(topic: &str, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
     let mut observer = client.subscriber(topic).start(StartAt::Earliest).filter(FILES).until_end().observe().await?;
-    // The event may be there twice; each file is told once.
+    // A file's event may be stored twice, so deduplicate by ID.
     let mut files = BTreeMap::new();
     while let Some(observed) = observer.next().await? {
         let event = observed.event()?;
-        // Anybody may publish events of this type.
+        // Any publisher can send events of this type, so skip malformed ones.
         let Ok(mut file) = serde_json::from_slice::<Value>(&event.data) else { continue };
         let Some(id) = file["id"].as_str().map(str::to_owned) else { continue };
         file["time_ms"] = json!(event.time_ms);
@@ -57,7 +57,7 @@ async fn list(topic: &str, target: &Target, output: &mut Output) -> Result<(), F
     output.table(&["id", "name", "size", "type", "uploaded"], files.iter().map(row).collect())
 }
 
-/// Prints what a node says of an upload.
+/// Prints the state of an upload, as returned by a node.
 fn describe(shown: &Value, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(shown);
@@ -81,7 +81,7 @@ fn describe(shown: &Value, output: &mut Output) -> Result<(), Failure> {
     output.line(format_args!("id {}, sha256 {}", text(file, "id"), text(file, "sha256")))
 }
 
-/// A text of an object; empty if it has none of this name.
+/// Returns a string member of a JSON object, or an empty string.
 fn text(object: &Value, name: &str) -> String {
     object[name].as_str().unwrap_or_default().to_owned()
 }
@@ -90,7 +90,8 @@ pub(super) fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).to_string()
 }
 
-/// How far something is, on stderr, if a person looks at it. `size`: its bytes, if they are known.
+/// Returns a progress bar on stderr, which is hidden with `--json` or without a terminal. `size` is the total number of
+/// bytes, if known.
 pub(super) fn progress(json: bool, size: Option<u64>) -> ProgressBar {
     if json || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

@@ -1,4 +1,4 @@
-//! Requests over HTTP to one node after the other.
+//! Sends HTTP requests to one node, and fails over to the next.
 
 use std::time::Duration;
 
@@ -15,32 +15,32 @@ use weft_sdk::{Channel, Tls, Token};
 use crate::failure::Failure;
 use crate::server::Target;
 
-/// How long a connection to a node is tried.
+/// Time limit for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Tries in a row that bring a file no further: about a minute, which is longer than a failover.
+/// Maximum number of consecutive attempts without progress. They take about a minute, which is longer than a failover.
 const TRIES_MAX: u32 = 40;
-/// Between such tries.
+/// The delay between attempts.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
-/// The largest answer that is read whole, bytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a response that is read into memory.
+const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 1 << 20;
 
-/// The nodes of a cluster: one is asked until it fails, then the next.
-pub(super) struct Nodes {
+/// An HTTP client for a cluster. It uses one node until that fails, then the next.
+pub(super) struct Nodes/*=>FailoverClient*/ {
     addresses: Vec<String>,
     tls: Tls,
     token: Option<Token>,
-    /// Which is asked; it grows with each that has failed.
+    /// Selects the current node, modulo the number of addresses. It is incremented after each failure.
     turn: usize,
     channel: Option<Channel>,
-    /// Tries since the file has last come further.
+    /// Number of failed attempts since the transfer last made progress.
     tries: u32,
 }
 
 impl Nodes {
-    /// Those that the command line names, and the others that they know.
+    /// Creates a client for the target's servers, followed by the cluster's other members.
     ///
     /// # Errors
-    /// None of those that are named answers.
+    /// Fails if none of the target's servers responds.
     pub(super) async fn of(target: &Target) -> Result<Nodes, Failure> {
         let members = target.connect().await?.cluster().members().await?;
         let known = members.into_iter().map(|member| member.client_address).filter(|address| !address.is_empty());
@@ -48,11 +48,11 @@ impl Nodes {
         Ok(Nodes { addresses, tls: target.tls()?, token: target.token()?, turn: 0, channel: None, tries: 0 })
     }
 
-    /// Has a node answer, whatever its status.
+    /// Sends a request to the current node, and returns its response, whatever the status.
     ///
     /// # Errors
-    /// It does not. Whether it has taken the request is not known.
-    pub(super) async fn ask(&mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+    /// Fails if no response arrives. The node may still have processed the request.
+    pub(super) async fn ask/*=>send*/(&mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
         let address = &self.addresses[self.turn % self.addresses.len()];
         let channel = match &self.channel {
             Some(channel) => channel.clone(),
@@ -62,42 +62,43 @@ impl Nodes {
                 self.channel.insert(opened).clone()
             }
         };
-        let answered = channel.oneshot(request).await;
-        answered.map_err(|error| Failure::status(&Status::from_error(Box::new(error))))
+        let result = channel.oneshot(request).await;
+        result.map_err(|error| Failure::status(&Status::from_error(Box::new(error))))
     }
 
-    /// After a failure: goes on to the next node, after a pause.
+    /// Switches to the next node after a failure, and waits for the backoff delay.
     ///
     /// # Errors
-    /// The failure, if another try would not help, or enough of them have not.
-    pub(super) async fn next(&mut self, failure: Failure) -> Result<(), Failure> {
+    /// Returns `failure` if it is not retryable, or if `TRIES_MAX` is exceeded.
+    pub(super) async fn next/*=>fail_over*/(&mut self, failure: Failure) -> Result<(), Failure> {
         self.tries += 1;
         if failure.retry == "NEVER" || self.tries > TRIES_MAX {
             return Err(failure);
         }
-        (self.turn, self.channel) = (self.turn + 1, None);
+        self.turn += 1;
+        self.channel = None;
         tokio::time::sleep(BACKOFF.pause(self.tries - 1, rand::random())).await;
         Ok(())
     }
 
-    /// The file has come further: tries are counted anew.
-    pub(super) fn came_further(&mut self) {
+    /// Resets the count of failed attempts.
+    pub(super) fn came_further/*=>record_progress*/(&mut self) {
         self.tries = 0;
     }
 
-    /// What the cluster knows of a file or an upload: `{"id", "offset", "length", "complete", "file"}`.
+    /// Returns the state of a file or upload: `{"id", "offset", "length", "complete", "file"}`.
     ///
     /// # Errors
-    /// `NOT_FOUND`, `OFFSET_TRIMMED`; no node answers.
-    pub(super) async fn show(&mut self, id: &str) -> Result<Value, Failure> {
+    /// Fails with `NOT_FOUND` or `OFFSET_TRIMMED`, or if no node responds.
+    pub(super) async fn show/*=>describe*/(&mut self, id: &str) -> Result<Value, Failure> {
         loop {
             let request = Request::get(format!("/v1/uploads/{}", encoded(id))).body(Body::empty());
-            let answered = match self.ask(request.map_err(unwritable)?).await {
+            let result = match self.ask(request.map_err(unwritable)?).await {
                 Ok(response) if response.status() == StatusCode::OK => json(response).await,
                 Ok(response) => Err(refusal(response).await),
                 Err(failure) => Err(failure),
             };
-            match answered {
+            match result {
                 Ok(shown) => return Ok(shown),
                 Err(failure) => self.next(failure).await?,
             }
@@ -105,7 +106,7 @@ impl Nodes {
     }
 }
 
-/// Those that are named, and those that are known behind them, in the same way: with TLS or without.
+/// Returns the `named` servers, followed by the other `known` addresses with the same URL scheme.
 fn addresses(named: &[String], known: impl Iterator<Item = String>) -> Vec<String> {
     let scheme = named.iter().find_map(|server| Some(&server[..server.find("://")? + 3])).unwrap_or_default();
     let mut addresses = named.to_vec();
@@ -117,17 +118,17 @@ fn addresses(named: &[String], known: impl Iterator<Item = String>) -> Vec<Strin
     addresses
 }
 
-/// A part of a path.
+/// Percent-encodes a path segment.
 pub(super) fn encoded(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 
-/// The request cannot be written.
+/// Converts an error in building a request.
 pub(super) fn unwritable(error: http::Error) -> Failure {
     Failure::invalid(error.to_string())
 }
 
-/// The body of an answer.
+/// Reads a response's body as JSON.
 pub(super) async fn json(response: Response<Body>) -> Result<Value, Failure> {
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
     let body = body.map_err(|error| Failure::lost(format!("the response was interrupted: {error}")))?.to_bytes();
@@ -135,8 +136,8 @@ pub(super) async fn json(response: Response<Body>) -> Result<Value, Failure> {
         .map_err(|_| Failure::failed("the server did not return JSON; check that --server is a Weft client port"))
 }
 
-/// Why a node has refused a request.
-pub(super) async fn refusal(response: Response<Body>) -> Failure {
+/// Converts a node's error response.
+pub(super) async fn refusal/*=>error_response*/(response: Response<Body>) -> Failure {
     let status = response.status();
     match json(response).await {
         Ok(problem) => Failure::problem(&problem),
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_that_are_known_are_asked_as_those_that_are_named() {
+    fn discovered_nodes_use_scheme_of_named_servers() {
         let known = || ["a:1", "b:1"].map(str::to_owned).into_iter();
         assert_eq!(addresses(&["a:1".into()], known()), ["a:1", "b:1"]);
         assert_eq!(addresses(&["https://a:1".into()], known()), ["https://a:1", "https://b:1"]);

@@ -1,4 +1,5 @@
-//! `weft file upload`: in one piece, and behind a failure from where the cluster has it on.
+//! `weft file upload`. It sends the file in one request, and after a failure resumes from the offset that the cluster
+//! has stored.
 //!
 //! Source: <https://tus.io/protocols/resumable-upload>, and docs/events/files.md.
 
@@ -25,14 +26,14 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::server::Target;
 
-/// Read of the file at once, bytes.
+/// Number of bytes that are read from the file at a time.
 const READ_BYTES: usize = 256 << 10;
 
 pub(super) async fn run(upload: Upload, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if !upload.groups.is_empty() && !matches!(upload.ack, AckLevel::Handled) {
         return Err(Failure::invalid("--groups requires --ack handled"));
     }
-    // The file is looked at before the cluster is: a wrong name is told at once.
+    // Check the file before connecting, so that a wrong path fails immediately.
     let local = if upload.path == Path::new("-") { None } else { Some(Local::look(&upload.path)?) };
     let mut nodes = Nodes::of(target).await?;
     let progress = progress(output.json, local.as_ref().map(|local| local.size));
@@ -45,15 +46,15 @@ pub(super) async fn run(upload: Upload, target: &Target, output: &mut Output) ->
     output.say_lines(&stored, &summary(&stored, matches!(upload.ack, AckLevel::Handled)))
 }
 
-/// A file on this machine, as it was when its upload began.
-struct Local {
+/// A local file, with its size and modification time at the start of the upload.
+struct Local/*=>LocalFile*/ {
     path: PathBuf,
     size: u64,
     changed: Option<SystemTime>,
 }
 
 impl Local {
-    fn look(path: &Path) -> Result<Local, Failure> {
+    fn look/*=>inspect*/(path: &Path) -> Result<Local, Failure> {
         let unreadable = |error: std::io::Error| Failure::from(error).context(&path.display().to_string());
         let metadata = std::fs::metadata(path).map_err(unreadable)?;
         if !metadata.is_file() {
@@ -67,7 +68,7 @@ impl Local {
         Ok(Local { path: path.to_owned(), size: metadata.len(), changed: metadata.modified().ok() })
     }
 
-    /// Its bytes from `at` on.
+    /// Returns the file's bytes from offset `at`. Fails if the file has changed since the upload began.
     async fn read(&self, at: u64, progress: &ProgressBar) -> Result<Body, Failure> {
         let now = Local::look(&self.path)?;
         if (now.size, now.changed) != (self.size, self.changed) {
@@ -83,7 +84,7 @@ impl Local {
     }
 }
 
-/// What is read, as it is read.
+/// Streams a reader as a request body, and advances the progress bar.
 fn body(from: impl AsyncRead + Send + 'static, progress: &ProgressBar) -> Body {
     let progress = progress.clone();
     let read = ReaderStream::with_capacity(from, READ_BYTES);
@@ -91,15 +92,15 @@ fn body(from: impl AsyncRead + Send + 'static, progress: &ProgressBar) -> Body {
     Body::new(StreamBody::new(read.map_ok(Frame::data)))
 }
 
-/// What a node says of an upload.
-enum Told {
-    /// All of it is there: the file.
+/// The state of an upload, as a node reports it.
+enum Told/*=>UploadState*/ {
+    /// The upload is complete. Holds the file's description.
     Stored(Value),
-    /// It goes on at this byte of the upload with this id.
+    /// The upload continues at this offset. Holds the upload's ID if the response has one.
     At(u64, Option<String>),
 }
 
-/// Uploads a file; one that fails on the way goes on at another node.
+/// Uploads a file, and resumes on another node after a failure.
 async fn send(
     nodes: &mut Nodes,
     upload: &Upload,
@@ -115,7 +116,7 @@ async fn send(
         },
     };
     let path = format!("/v1/uploads/{}?{}", encoded(&id), handling(upload));
-    // Where an upload is that has failed is not known: the node is asked that first, by a piece without a byte.
+    // After a failure or with `--resume`, the stored offset is unknown, so an empty request queries it first.
     let mut at = 0;
     let mut is_known = upload.resume.is_none();
     loop {
@@ -138,7 +139,8 @@ async fn send(
                 if offset > at {
                     nodes.came_further();
                 }
-                (at, is_known) = (offset, true);
+                at = offset;
+                is_known = true;
             }
             Err(failure) => {
                 is_known = false;
@@ -151,19 +153,19 @@ async fn send(
     }
 }
 
-/// Announces a file of `size` bytes.
+/// Creates an upload of `size` bytes.
 async fn begin(nodes: &mut Nodes, upload: &Upload, namespace: &str, size: u64) -> Result<Told, Failure> {
     loop {
         let request = announce(upload, namespace).header("upload-length", size).body(Body::empty());
         match tell(nodes, request.map_err(unwritable)?, None).await {
-            Ok(told) => return Ok(told),
+            Ok(state) => return Ok(state),
             Err(failure) => nodes.next(failure).await?,
         }
     }
 }
 
-/// Uploads stdin, which can be read but once.
-async fn pass(nodes: &mut Nodes, upload: &Upload, namespace: &str, progress: &ProgressBar) -> Result<Value, Failure> {
+/// Uploads stdin. It can be read only once, so the upload is not retried.
+async fn pass/*=>send_stdin*/(nodes: &mut Nodes, upload: &Upload, namespace: &str, progress: &ProgressBar) -> Result<Value, Failure> {
     if upload.resume.is_some() {
         return Err(Failure::invalid("--resume requires a file; an upload from stdin cannot be resumed"));
     }
@@ -188,8 +190,8 @@ fn announce(upload: &Upload, namespace: &str) -> http::request::Builder {
     Request::post(path).header("tus-resumable", "1.0.0").header("upload-metadata", kind)
 }
 
-/// Whom the answer waits for, as a query.
-fn handling(upload: &Upload) -> String {
+/// Returns the query string that selects the acknowledgement level and the groups to wait for.
+fn handling/*=>ack_query*/(upload: &Upload) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     if let Some(ack) = upload.ack.to_possible_value() {
         query.append_pair("ack", ack.get_name());
@@ -203,8 +205,8 @@ fn handling(upload: &Upload) -> String {
     query.finish()
 }
 
-/// Sends a piece, which begins at `asked`, and reads what the node says of the upload.
-async fn tell(nodes: &mut Nodes, request: Request<Body>, asked: Option<u64>) -> Result<Told, Failure> {
+/// Sends a request, and returns the upload's state. `sent_offset` is the offset at which the request's body starts.
+async fn tell/*=>exchange*/(nodes: &mut Nodes, request: Request<Body>, sent_offset: Option<u64>) -> Result<Told, Failure> {
     let response = nodes.ask(request).await?;
     let is_complete = header(&response, "upload-complete") == "?1";
     let offset = header(&response, "upload-offset").parse().ok();
@@ -214,7 +216,7 @@ async fn tell(nodes: &mut Nodes, request: Request<Body>, asked: Option<u64>) -> 
             let id = header(&response, "location").strip_prefix("/v1/uploads/").map(str::to_owned);
             Ok(Told::At(offset, id))
         }
-        (StatusCode::CONFLICT, Some(offset)) if asked != Some(offset) => Ok(Told::At(offset, None)),
+        (StatusCode::CONFLICT, Some(offset)) if sent_offset != Some(offset) => Ok(Told::At(offset, None)),
         _ => Err(refusal(response).await),
     }
 }
@@ -248,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_groups_have_made_of_a_file_is_told() {
+    fn summary_lists_outcome_of_each_group() {
         let handled =
             json!([{"group": "scan", "outcome": "acked", "result": "clean"}, {"group": "b", "outcome": "parked"}]);
         let mut stored =
@@ -260,15 +262,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_changes_is_not_gone_on_with() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("file");
+    fn changed_file_is_not_resumed() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("file");
         std::fs::write(&path, "one").expect("it is written");
         let local = Local::look(&path).expect("it is there");
         std::fs::write(&path, "other").expect("it is written again");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        let refused = runtime.block_on(local.read(0, &ProgressBar::hidden())).expect_err("it is another");
+        let refused = runtime.block_on(local.read(0, &ProgressBar::hidden())).expect_err("the file has changed");
         assert!(refused.message.contains("has changed"), "{}", refused.message);
-        assert!(Local::look(folder.path()).is_err_and(|failure| failure.message.contains("tar")));
+        assert!(Local::look(directory.path()).is_err_and(|failure| failure.message.contains("tar")));
     }
 }

@@ -31,15 +31,15 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 GroupStart::Now => StartAt::Now,
             };
             let group = client.groups().create(&topic, &name, at, settings(flags)).await?;
-            let told = settings_text(&group.settings.clone().unwrap_or_default());
-            let told = format!("created group {name} of topic {topic}, starting at {}: {told}", start(&group));
-            output.say(&group_json(&group), told)
+            let text = settings_text(&group.settings.clone().unwrap_or_default());
+            let text = format!("created group {name} of topic {topic}, starting at {}: {text}", start(&group));
+            output.say(&group_json(&group), text)
         }
         Command::Configure(configure) => {
             let ConfigureGroup { topic, group: name, settings: flags } = *configure;
             let group = client.groups().configure(&topic, &name, settings(flags)).await?;
-            let told = settings_text(&group.settings.clone().unwrap_or_default());
-            output.say(&group_json(&group), format_args!("group {name} of topic {topic}: {told}"))
+            let text = settings_text(&group.settings.clone().unwrap_or_default());
+            output.say(&group_json(&group), format_args!("group {name} of topic {topic}: {text}"))
         }
         Command::Skip { topic, group, events } => {
             let skipped = client.groups().skip(&topic, &group, &events).await?;
@@ -69,14 +69,14 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     }
 }
 
-/// clap has seen that there is one.
+/// Returns the position to seek to. Clap ensures that exactly one `--to-*` flag is set.
 fn target_of(seek: &SeekGroup) -> StartAt {
     let time = seek.to_time.map(|since| StartAt::Time(since.ms()));
     let edge = if seek.to_end { StartAt::Now } else { StartAt::Earliest };
     seek.to_offset.map(StartAt::Offset).or(time).unwrap_or(edge)
 }
 
-fn sought(topic: &str, group: &str, positions: &[GroupPosition], output: &mut Output) -> Result<(), Failure> {
+fn sought/*=>print_positions*/(topic: &str, group: &str, positions: &[GroupPosition], output: &mut Output) -> Result<(), Failure> {
     if output.json {
         let position = |at: &GroupPosition| json!({"partition": at.partition, "offset": at.offset});
         return output.line(Value::from_iter(positions.iter().map(position)));
@@ -128,18 +128,18 @@ fn order(settings: &GroupSettings) -> &'static str {
     if settings.order() == GroupOrder::None { "none" } else { "keyed" }
 }
 
-/// A time as `30s`.
+/// Formats milliseconds as a duration such as `30s`.
 fn time(ms: u32) -> humantime::FormattedDuration {
     humantime::format_duration(std::time::Duration::from_millis(u64::from(ms)))
 }
 
 fn settings_text(settings: &GroupSettings) -> String {
-    let gives_up = match settings.max_deliveries() {
+    let delivery_limit = match settings.max_deliveries() {
         0 => "no delivery limit".to_owned(),
         max => format!("parks events in {} after {}", settings.dead_letter_topic(), plural(max, "failed attempt")),
     };
     let mut text = format!(
-        "ack deadline {}, {gives_up}, backoff {} to {}, order {}",
+        "ack deadline {}, {delivery_limit}, backoff {} to {}, order {}",
         time(settings.ack_deadline_ms()),
         time(settings.backoff_first_ms()),
         time(settings.backoff_max_ms()),
@@ -173,7 +173,7 @@ fn list(groups: &[Group], output: &mut Output) -> Result<(), Failure> {
     output.table(&["topic", "group", "start", "ack deadline", "state"], groups.iter().map(row).collect())
 }
 
-/// Events that a group has not acked. `None`: not all of the topic's partitions have an owner that says how many.
+/// Returns the number of events that a group has not acked, or `None` if a partition's leader did not respond.
 pub(super) fn lag(cursors: &[GroupCursor], partitions: u32) -> Option<u64> {
     (cursors.len() == partitions as usize).then(|| cursors.iter().map(|cursor| cursor.lag).sum())
 }

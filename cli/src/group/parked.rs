@@ -1,4 +1,4 @@
-//! `weft group parked`: the events that a group has given up.
+//! `weft group parked`: the events that a group has dead-lettered.
 
 use serde_json::{Map, Value, json};
 use weft_cluster::filter::Filter;
@@ -39,21 +39,21 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
             let count = parked.events.len();
             let dead_letters = parked.dead_letter_topic.clone();
             parked.discard().await?;
-            let told =
+            let text =
                 format!("removed {} from the parked list; topic {dead_letters} is unchanged", plural(count, "event"));
-            output.say(&json!({"dropped": count}), told)
+            output.say(&json!({"dropped": count}), text)
         }
     }
 }
 
 async fn matching(client: &Client, topic: &str, group: &str, filter: Option<&str>) -> Result<Parked, Failure> {
     let filter = filter.unwrap_or_default();
-    // No node looks at it while nothing has been parked.
-    Filter::parse_any(filter).map_err(|wrong| Failure::invalid(wrong.to_string()))?;
+    // Validate the filter here, because no node sees it while the group has no parked events.
+    Filter::parse_any(filter).map_err(|error| Failure::invalid(error.to_string()))?;
     Ok(client.groups().parked(topic, group, filter).await?)
 }
 
-/// What is chosen of the list.
+/// Returns the parked events that the arguments select.
 async fn chosen(client: &Client, which: &ParkedEvents) -> Result<Parked, Failure> {
     let mut parked = matching(client, &which.topic, &which.group, which.filter.as_deref()).await?;
     let within = |event: &ParkedEvent, (partition, first, last): (u32, u64, u64)| {
@@ -69,8 +69,8 @@ async fn chosen(client: &Client, which: &ParkedEvents) -> Result<Parked, Failure
         }
     }
     let named = |event: &ParkedEvent| which.all || which.events.iter().any(|range| within(event, *range));
-    let told = |event: &ParkedEvent| which.reason.as_ref().is_none_or(|part| event.reason.contains(part));
-    parked.events.retain(|event| named(event) && told(event));
+    let has_reason = |event: &ParkedEvent| which.reason.as_ref().is_none_or(|part| event.reason.contains(part));
+    parked.events.retain(|event| named(event) && has_reason(event));
     Ok(parked)
 }
 

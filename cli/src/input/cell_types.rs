@@ -150,7 +150,7 @@ fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Follows local references, `allOf`, `anyOf` and `oneOf`. Whatever it does not understand allows any type.
+/// Follows local references, `allOf`, `anyOf` and `oneOf`. An unsupported construct allows any type.
 struct SchemaWalk<'a> {
     root: &'a Value,
     visits: usize,

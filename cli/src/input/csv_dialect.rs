@@ -23,7 +23,7 @@ pub(super) struct Dialect {
     pub(super) sample: Vec<u8>,
 }
 
-/// Reads a sample of `text` and detects what `options` leave open.
+/// Reads a sample of `text` and detects the settings that `options` do not specify.
 ///
 /// # Errors
 /// Returns an error that names the option to pass if the sample is ambiguous.
@@ -73,7 +73,7 @@ fn read_sample(text: &mut impl BufRead, lines: u64) -> io::Result<Vec<u8>> {
     Ok(sample)
 }
 
-/// Parses the line `sep=;`, which tells Excel the delimiter.
+/// Parses the line `sep=;`, which declares the delimiter for Excel.
 fn declared_delimiter(line: &[u8]) -> Option<u8> {
     let line = line.strip_prefix(b"\"").and_then(|line| line.strip_suffix(b"\"")).unwrap_or(line);
     let (name, value) = line.split_at_checked(4)?;

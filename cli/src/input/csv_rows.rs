@@ -37,7 +37,7 @@ struct Column {
     cell_type: CellType,
 }
 
-/// The header of a file, and what the options make of it.
+/// The header of a file, with the columns that the options select.
 struct Header {
     columns: Vec<Column>,
     key: Option<usize>,

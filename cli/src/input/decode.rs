@@ -52,7 +52,7 @@ struct Transcoder<R> {
     input: R,
     decoder: Decoder,
     decoded: Cursor<Vec<u8>>,
-    /// What follows `decoded`.
+    /// The state of the input after `decoded`.
     state: TranscoderState,
 }
 

@@ -1,14 +1,14 @@
-//! The members of a JSON object as the bytes that stand in the line: what a parser makes of numbers and of the order of
-//! keys is not what was written.
+//! Splits a JSON object into its members without parsing their values, because a parser would change numbers and
+//! reorder keys.
 
 use serde::de::IgnoredAny;
 
-/// Name and text of each member of the object that `line` holds.
+/// Returns the name and the raw text of each member of the object in `line`.
 ///
 /// # Errors
-/// It is no JSON, or JSON of something else.
+/// Fails if the line is not a JSON object.
 pub(super) fn of(line: &str) -> Result<Vec<(String, &str)>, String> {
-    // Its own count of lines would contradict the file's.
+    // Drop the parser's line number, which would contradict the line number in the file.
     let plain = |error: serde_json::Error| error.to_string().split(" at line ").next().unwrap_or_default().to_owned();
     serde_json::from_str::<IgnoredAny>(line).map_err(|error| format!("not JSON: {}", plain(error)))?;
     let inside = line.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
@@ -22,14 +22,14 @@ pub(super) fn of(line: &str) -> Result<Vec<(String, &str)>, String> {
     Ok(members)
 }
 
-/// Cuts valid JSON at each `at` that is in no string, list or object; of `:`, at the first alone.
+/// Splits valid JSON at each `at` byte that is outside all strings, arrays and objects.
 fn split(text: &str, at: u8) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut from = 0;
     let mut depth = 0_usize;
     let mut quoted = false;
     let mut escaped = false;
-    for (place, byte) in text.bytes().enumerate() {
+    for (index, byte) in text.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' if quoted => escaped = true,
@@ -38,8 +38,8 @@ fn split(text: &str, at: u8) -> Vec<&str> {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.saturating_sub(1),
             _ if byte == at && depth == 0 => {
-                parts.push(&text[from..place]);
-                from = place + 1;
+                parts.push(&text[from..index]);
+                from = index + 1;
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! A data folder that is worked on as a copy, which then takes its place.
+//! Crash-safe replacement of a data directory's contents with a modified working copy.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 
 use weft_storage::RECOVERING;
 
-/// What was there before.
-const KEPT: &str = "before-recovery";
-/// The copy until it is whole.
+/// Subdirectory that keeps the state from before the recovery.
+const KEPT/*=>BACKUP*/: &str = "before-recovery";
+/// Subdirectory for the working copy until it is complete.
 const DRAFT: &str = "recovering.tmp";
-/// In the copy: the names of what takes the place of what is there.
+/// File in the working copy that lists the entries to move into the data directory.
 const NAMES: &str = "NAMES";
-/// What belongs to no state of the node: the lock, the ballast, and what some file systems have at their root.
-const LEFT: [&str; 6] = ["LOCK", "BALLAST", "lost+found", KEPT, DRAFT, RECOVERING];
+/// Entries that are not node state and are never copied or moved: the lock, the ballast, `lost+found` and the
+/// recovery's own directories.
+const LEFT/*=>IGNORED*/: [&str; 6] = ["LOCK", "BALLAST", "lost+found", KEPT, DRAFT, RECOVERING];
 
-/// A data folder whose lock is held.
-pub(super) struct Folder {
+/// A data directory whose lock the caller holds.
+pub(super) struct Folder/*=>DataDirectory*/ {
     dir: PathBuf,
 }
 
@@ -25,18 +26,19 @@ impl Folder {
         Folder { dir: dir.to_owned() }
     }
 
-    /// Where the former state is kept.
-    pub(super) fn kept(&self) -> PathBuf {
+    /// Returns the directory that keeps the state from before the recovery.
+    pub(super) fn kept/*=>backup_dir*/(&self) -> PathBuf {
         self.dir.join(KEPT)
     }
 
-    /// Whether a copy has begun to take the folder's place, and was cut short.
+    /// Returns whether `adopt` was interrupted, so that `finish` must be called.
     pub(super) fn is_unfinished(&self) -> bool {
         self.dir.join(RECOVERING).exists()
     }
 
-    /// Makes a copy to work on. Segments are linked, not copied: what counts of them never changes.
-    pub(super) fn draft(&self) -> io::Result<PathBuf> {
+    /// Creates a working copy and returns its path. Segments are hard-linked, because their valid contents never
+    /// change.
+    pub(super) fn draft/*=>create_draft*/(&self) -> io::Result<PathBuf> {
         let draft = self.dir.join(DRAFT);
         self.discard()?;
         fs::create_dir(&draft)?;
@@ -46,7 +48,7 @@ impl Folder {
         Ok(draft)
     }
 
-    /// Removes the copy.
+    /// Removes the working copy, if there is one.
     pub(super) fn discard(&self) -> io::Result<()> {
         match fs::remove_dir_all(self.dir.join(DRAFT)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -54,7 +56,8 @@ impl Folder {
         }
     }
 
-    /// The copy takes the place of what is there, which is kept. After a crash `finish` goes on with it.
+    /// Replaces the directory's contents with the working copy, and keeps the old contents as a backup. After a crash,
+    /// `finish` completes the replacement.
     pub(super) fn adopt(&self) -> io::Result<()> {
         let draft = self.dir.join(DRAFT);
         let new: Vec<String> = names(&draft)?.into_iter().filter(|name| !LEFT.contains(&name.as_str())).collect();
@@ -68,14 +71,15 @@ impl Folder {
         self.finish()
     }
 
-    /// Moves what is there away and the copy in, each entry in an order that tells what has been done.
+    /// Moves the old entries to the backup, then moves the new ones in. Safe to repeat, because each entry's location
+    /// shows how far it got.
     pub(super) fn finish(&self) -> io::Result<()> {
         let from = self.dir.join(RECOVERING);
         let kept = self.kept();
         let new = fs::read_to_string(from.join(NAMES))?;
         let new: Vec<&str> = new.lines().collect();
         for name in names(&self.dir)?.iter().filter(|name| !LEFT.contains(&name.as_str())) {
-            // One that has been replaced already is in the copy no more.
+            // An entry that is listed but missing from the copy has already been replaced.
             if !new.contains(&name.as_str()) || from.join(name).exists() {
                 fs::rename(self.dir.join(name), kept.join(name))?;
             }
@@ -130,13 +134,13 @@ fn sync(dir: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn folder() -> tempfile::TempDir {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+    fn folder/*=>old_data_dir*/() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         for (name, text) in
             [("FORMAT", "old"), ("MANIFEST-1", "old"), ("journal/J-0.wal", "old"), ("s/a.seg", "old"), ("LOCK", "")]
         {
             let path = dir.path().join(name);
-            fs::create_dir_all(path.parent().expect("it has one")).expect("a folder");
+            fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
             fs::write(path, text).expect("a file");
         }
         dir
@@ -146,8 +150,8 @@ mod tests {
         fs::read_to_string(path).ok()
     }
 
-    fn change(folder: &Folder) {
-        let draft = folder.draft().expect("a copy");
+    fn change(data_dir: &Folder) {
+        let draft = data_dir.draft().expect("a copy");
         fs::write(draft.join("FORMAT"), "new").expect("written");
         fs::write(draft.join("MANIFEST-2"), "new").expect("written");
         let old = draft.join("MANIFEST-1");
@@ -167,39 +171,39 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_takes_the_folders_place_and_what_was_there_is_kept() {
+    fn adopt_replaces_contents_and_keeps_backup() {
         let dir = folder();
-        let folder = Folder::new(dir.path());
-        change(&folder);
-        folder.adopt().expect("it takes the place");
+        let data_dir = Folder::new(dir.path());
+        change(&data_dir);
+        data_dir.adopt().expect("the copy is adopted");
         check(dir.path());
-        change(&folder);
-        assert!(folder.adopt().is_err(), "what was kept once is not written over");
+        change(&data_dir);
+        assert!(data_dir.adopt().is_err(), "an existing backup must not be overwritten");
     }
 
-    /// Each step is a rename: whatever was done before the crash, the rest follows.
+    /// Each step is an atomic rename, so this covers every point at which a crash can occur.
     #[test]
-    fn a_change_that_was_cut_short_comes_to_its_end() {
+    fn finish_completes_interrupted_adoption() {
         for moved_away in 0..=4 {
             for moved_in in 0..=4 {
                 let dir = folder();
-                let folder = Folder::new(dir.path());
-                change(&folder);
+                let data_dir = Folder::new(dir.path());
+                change(&data_dir);
                 let draft = dir.path().join(DRAFT);
                 let new = ["FORMAT", "MANIFEST-2", "journal", "s"];
                 fs::write(draft.join(NAMES), new.join("\n")).expect("written");
-                fs::create_dir(folder.kept()).expect("a folder");
+                fs::create_dir(data_dir.kept()).expect("a directory");
                 fs::rename(&draft, dir.path().join(RECOVERING)).expect("renamed");
                 let old = ["FORMAT", "MANIFEST-1", "journal", "s"];
                 for name in &old[..moved_away] {
-                    fs::rename(dir.path().join(name), folder.kept().join(name)).expect("moved away");
+                    fs::rename(dir.path().join(name), data_dir.kept().join(name)).expect("moved away");
                 }
-                // Nothing comes in before all is away.
+                // New entries move in only after all old ones have moved out.
                 for name in &new[..if moved_away == 4 { moved_in } else { 0 }] {
                     fs::rename(dir.path().join(RECOVERING).join(name), dir.path().join(name)).expect("moved in");
                 }
-                assert!(folder.is_unfinished());
-                folder.finish().expect("it goes on");
+                assert!(data_dir.is_unfinished());
+                data_dir.finish().expect("the adoption completes");
                 check(dir.path());
             }
         }

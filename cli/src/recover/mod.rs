@@ -1,4 +1,4 @@
-//! `weft recover`: a cluster that has lost a majority for good goes on with what is left.
+//! `weft recover`: restarts a cluster from its surviving nodes after a permanent loss of quorum.
 
 mod data_directory;
 
@@ -23,36 +23,36 @@ use super::shard;
 use data_directory::Folder;
 use weft_node::recover::{Plan, Survey, plan, survey};
 
-/// How long the storage's tasks may take to end.
+/// Time allowed for the storage tasks to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Partitions that are named as lost; more are counted.
-const NAMED_MAX: usize = 20;
+/// Maximum number of lost partitions to list by name. The rest are only counted.
+const NAMED_MAX/*=>LISTED_PARTITIONS_MAX*/: usize = 20;
 
 pub(crate) async fn run(command: Recover, output: &mut Output) -> Result<(), Failure> {
     let dir = &command.dir;
-    let folder = Folder::new(dir);
-    if !dir.join("FORMAT").exists() && !folder.is_unfinished() {
+    let data_dir = Folder::new(dir);
+    if !dir.join("FORMAT").exists() && !data_dir.is_unfinished() {
         return Err(Failure::invalid(format!("{} is not a Weft data directory: it has no FORMAT file", dir.display())));
     }
-    let _held = shard::hold(dir)?;
-    if folder.is_unfinished() {
-        folder.finish()?;
+    let _lock = shard::hold(dir)?;
+    if data_dir.is_unfinished() {
+        data_dir.finish()?;
         let text = format_args!("finished an interrupted recovery; start this node");
-        return output.say(&json!({"recovered": true, "kept": folder.kept()}), text);
+        return output.say(&json!({"recovered": true, "kept": data_dir.kept()}), text);
     }
-    if command.yes && folder.kept().exists() {
-        let kept = folder.kept();
+    if command.yes && data_dir.kept().exists() {
+        let kept = data_dir.kept();
         return Err(Failure::failed(format!(
             "{} exists from an earlier recovery; move or delete it first",
             kept.display()
         )));
     }
-    let draft = folder.draft()?;
+    let draft = data_dir.draft()?;
     let done = on_copy(&draft, &command, output).await;
     match done {
         Ok(true) => {
-            folder.adopt()?;
-            let kept = folder.kept();
+            data_dir.adopt()?;
+            let kept = data_dir.kept();
             let text = format_args!(
                 "recovery complete; start this node, then add new nodes with empty data directories. \
                  The previous state is saved in {}",
@@ -61,14 +61,14 @@ pub(crate) async fn run(command: Recover, output: &mut Output) -> Result<(), Fai
             output.say(&json!({"recovered": true, "kept": kept}), text)
         }
         outcome => {
-            folder.discard()?;
+            data_dir.discard()?;
             outcome.map(drop)
         }
     }
 }
 
-/// Looks through the copy, and changes it if that is asked for; says whether it did.
-async fn on_copy(draft: &Path, command: &Recover, output: &mut Output) -> Result<bool, Failure> {
+/// Opens the working copy, plans the recovery and applies it if `--yes` was given. Returns whether it was applied.
+async fn on_copy/*=>recover_copy*/(draft: &Path, command: &Recover, output: &mut Output) -> Result<bool, Failure> {
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
     let tasks = Tasks::new(host.clone());
     // Nothing is filled and nothing is scrubbed here.
@@ -79,33 +79,33 @@ async fn on_copy(draft: &Path, command: &Recover, output: &mut Output) -> Result
         ..StorageConfig::default()
     };
     let (storage, recovered) = Storage::open(host, draft.to_owned(), config, &tasks).await?;
-    let (here, registry) = survey(&storage, &recovered).await?;
-    let outcome = decide(&storage, &here, registry.as_ref(), command, output).await;
+    let (local, registry) = survey(&storage, &recovered).await?;
+    let outcome = decide(&storage, &local, registry.as_ref(), command, output).await;
     storage.close().await;
     tasks.stop(STOP_TIMEOUT).await;
     outcome
 }
 
-async fn decide(
+async fn decide/*=>plan_and_apply*/(
     storage: &Storage,
-    here: &Survey,
+    local: &Survey,
     registry: Option<&State>,
     command: &Recover,
     output: &mut Output,
 ) -> Result<bool, Failure> {
     if let Some(file) = &command.survey {
-        let text = serde_json::to_vec(here).map_err(|error| Failure::failed(error.to_string()))?;
+        let text = serde_json::to_vec(local).map_err(|error| Failure::failed(error.to_string()))?;
         std::fs::write(file, text).map_err(|error| Failure::from(error).context(&file.display().to_string()))?;
         let file = file.display().to_string();
-        let replicas = here.survivors.len();
+        let replicas = local.survivors.len();
         let text = format!("wrote a survey of {} to {file}; nothing was changed", plural(replicas, "replica"));
         output.say(&json!({"survey": file, "replicas": replicas}), text)?;
         return Ok(false);
     }
-    let surveys = surveys(here, command)?;
+    let surveys = surveys(local, command)?;
     let plan = plan(&surveys).map_err(Failure::failed)?;
-    // Only the node whose copy goes on can say what is in the shards that are lost.
-    let registry = registry.filter(|_| plan.registry.0 == here.node);
+    // Only the node whose registry replica survives can list the partitions of the lost shards.
+    let registry = registry.filter(|_| plan.registry.0 == local.node);
     let after = registry.map(|state| plan.preview(state)).transpose().map_err(Failure::failed)?;
     let lost = registry.map(|state| plan.empty(state)).unwrap_or_default();
     if plan.needless && lost.is_empty() {
@@ -114,19 +114,19 @@ async fn decide(
              lost ones with `weft cluster remove`",
         ));
     }
-    tell(here, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
+    tell(local, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
     if !command.yes {
         output.say(&json!({"recovered": false}), "nothing was changed; run again with --yes to apply this plan")?;
         return Ok(false);
     }
-    plan.carry_out(storage, here).await?;
+    plan.carry_out(storage, local).await?;
     Ok(true)
 }
 
-/// What all nodes that go on have; this one is among them.
-fn surveys(here: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
+/// Loads the surveys of all surviving nodes, and checks that this node's survey is among them and up to date.
+fn surveys/*=>load_surveys*/(local: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
     if command.with.is_empty() {
-        return Ok(vec![here.clone()]);
+        return Ok(vec![local.clone()]);
     }
     let read = |file: &std::path::PathBuf| {
         let name = file.display().to_string();
@@ -134,8 +134,8 @@ fn surveys(here: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
         serde_json::from_str(&text).map_err(|error| Failure::invalid(format!("{name} is not a survey file: {error}")))
     };
     let surveys: Vec<Survey> = command.with.iter().map(read).collect::<Result<_, Failure>>()?;
-    match surveys.iter().find(|survey| survey.node == here.node) {
-        Some(survey) if survey == here => Ok(surveys),
+    match surveys.iter().find(|survey| survey.node == local.node) {
+        Some(survey) if survey == local => Ok(surveys),
         Some(_) => Err(Failure::failed(
             "this node has run since its survey was written; run --survey again and copy the new file \
              to all surviving nodes",
@@ -147,11 +147,12 @@ fn surveys(here: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
     }
 }
 
-type Registry<'a> = (Option<&'a State>, Option<&'a State>, &'a [ShardId]);
+/// The registry before and after the recovery, if this node has it, and the shards without a surviving replica.
+type Registry/*=>RegistryPreview*/<'a> = (Option<&'a State>, Option<&'a State>, &'a [ShardId]);
 
-/// Says what goes on, what is given up and what may be lost.
-fn tell(
-    here: &Survey,
+/// Prints which nodes survive, which are excluded and which data may be lost.
+fn tell/*=>print_plan*/(
+    local: &Survey,
     surveys: &[Survey],
     plan: &Plan,
     registry: Registry,
@@ -160,11 +161,11 @@ fn tell(
     let (before, after, lost) = registry;
     let known = |node: &NodeId| surveys.iter().find_map(|survey| survey.names.get(node).cloned());
     let name = |node: &NodeId| known(node).unwrap_or_else(|| node.to_string());
-    let mut stay: Vec<String> = plan.nodes.iter().map(name).collect();
+    let mut surviving: Vec<String> = plan.nodes.iter().map(name).collect();
     let all = surveys.iter().flat_map(|survey| survey.names.keys()).collect::<std::collections::BTreeSet<_>>();
-    let mut given_up: Vec<String> = all.into_iter().filter(|node| !plan.nodes.contains(node)).map(name).collect();
-    stay.sort();
-    given_up.sort();
+    let mut excluded: Vec<String> = all.into_iter().filter(|node| !plan.nodes.contains(node)).map(name).collect();
+    surviving.sort();
+    excluded.sort();
     let shards = || plan.fates.iter().filter(|(group, _)| **group != RaftGroup::REGISTRY);
     let alone = shards().filter(|(_, fate)| matches!(fate, Fate::Alone(..))).count();
     let whole = shards().count() - alone;
@@ -174,17 +175,17 @@ fn tell(
     let damaged: Vec<&String> = surveys.iter().flat_map(|survey| &survey.damaged).collect();
     if output.json {
         return output.line(json!({
-            "node": name(&here.node), "cluster": format!("{:016x}", here.cluster), "new_cluster": cluster,
-            "nodes": stay, "given_up": given_up, "registry": registry_of, "registry_at": plan.registry.1.to_string(),
+            "node": name(&local.node), "cluster": format!("{:016x}", local.cluster), "new_cluster": cluster,
+            "nodes": surviving, "given_up": excluded, "registry": registry_of, "registry_at": plan.registry.1.to_string(),
             "shards_whole": whole, "shards_alone": alone,
             "shards_lost": before.map_or(Value::Null, |_| lost.iter().map(|shard| shard.0).collect()),
             "partitions_lost": partitions, "damaged": damaged,
         }));
     }
-    output.line(format_args!("{:<12} {} (new cluster ID {cluster})", "surviving", stay.join(", ")))?;
+    output.line(format_args!("{:<12} {} (new cluster ID {cluster})", "surviving", surviving.join(", ")))?;
     let none = || "none known".to_owned();
-    let gone = if given_up.is_empty() { none() } else { given_up.join(", ") };
-    output.line(format_args!("{:<12} {gone}: their data directories can no longer be used", "excluded"))?;
+    let excluded_names = if excluded.is_empty() { none() } else { excluded.join(", ") };
+    output.line(format_args!("{:<12} {excluded_names}: their data directories can no longer be used", "excluded"))?;
     let nodes = after.map_or_else(String::new, |state| format!(", {}", plural(state.topics_count(), "topic")));
     output.line(format_args!("{:<12} from {registry_of}, up to entry {}{nodes}", "registry", plan.registry.1))?;
     output.line(format_args!("{:<12} {} with quorum and no data loss", "intact", plural(whole, "shard")))?;
@@ -218,8 +219,8 @@ fn tell(
     Ok(())
 }
 
-/// The partitions of shards, by their topics' names.
-fn named(state: &State, shards: &[ShardId]) -> Vec<String> {
+/// Returns the partitions of `shards` as sorted `topic/index` names.
+fn named/*=>partition_names*/(state: &State, shards: &[ShardId]) -> Vec<String> {
     let partitions = shards.iter().flat_map(|shard| state.partitions_of_shard(*shard));
     let mut named: Vec<String> = partitions
         .filter_map(|PartitionId { topic, index }| Some(format!("{}/{index}", state.topic_by_id(topic)?.name)))

@@ -140,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_methods_is_changed_one_by_one() {
+    fn adds_and_removes_methods() {
         let of = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let both = changed(of(&["a.B/C", "a.B/D"]), &of(&["a.B/E", "a.B/D"]), &of(&["a.B/C"]));
-        assert_eq!(both.expect("it holds what is removed"), of(&["a.B/D", "a.B/E"]));
-        let missing = changed(of(&["a.B/C"]), &[], &of(&["a.B/X"])).expect_err("it is not there").message;
+        assert_eq!(both.expect("the removed method is in the list"), of(&["a.B/D", "a.B/E"]));
+        let missing = changed(of(&["a.B/C"]), &[], &of(&["a.B/X"])).expect_err("the method is not in the list").message;
         assert_eq!(missing, "a.B/X is not marked idempotent; idempotent methods: a.B/C");
     }
 
     #[test]
-    fn routes_are_each_path_at_each_host() {
+    fn routes_combine_every_host_with_every_path() {
         let of = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         assert_eq!(routes(&of(&["a", "b"]), &of(&["/x"])), ["http://a/x", "http://b/x"]);
         assert_eq!(routes(&[], &of(&["/x"])), ["http://*/x"]);

@@ -135,12 +135,12 @@ pub(super) fn lines(policies: &[Policy]) -> Vec<String> {
 /// Returns policies as JSON, with the field names of policies.proto. Fields that have their defaults are omitted.
 pub(super) fn to_json(policies: &[Policy]) -> Value {
     static POOL: std::sync::LazyLock<DescriptorPool> = std::sync::LazyLock::new(|| {
-        DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("the descriptors are of this build")
+        DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("the built-in descriptors are valid")
     });
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
     let to_json = |policy: &Policy| {
         let mut message = DynamicMessage::new(POOL.get_message_by_name("weft.v1.Policy").expect("the API defines it"));
-        message.transcode_from(policy).expect("the descriptor is that of the type");
+        message.transcode_from(policy).expect("the descriptor matches the type");
         message.serialize_with_options(serde_json::value::Serializer, &options).expect("a policy has a JSON form")
     };
     policies.iter().map(to_json).collect()

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use weft_api::checks::thrift_text;
 
-/// The weight of who names none.
+/// The default instance weight.
 const WEIGHT_DEFAULT: u32 = 100;
 
 pub(super) async fn run(register: &RegisterService, client: &Client, output: &mut Output) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn run(register: &RegisterService, client: &Client, output: &mu
     output.say(&registered_json(&registered, &known), format_args!("{sentence}; {}", health(&registered)))
 }
 
-/// What the flags cannot mean together.
+/// Rejects invalid combinations of flags.
 pub(super) fn check(register: &RegisterService) -> Result<(), Failure> {
     if register.host.is_some() || register.path.is_some() {
         has_routes(&register.name)?;
@@ -43,13 +43,14 @@ pub(super) fn check(register: &RegisterService) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A service as it is now, to tell what a registration has changed. Who may not look at it may register all the same.
-async fn look(client: &Client, service: &str) -> ServiceDescription {
+/// Describes a service, to report what a registration changed. Errors are ignored, because a caller may be allowed to
+/// register but not to describe.
+async fn look/*=>describe_or_default*/(client: &Client, service: &str) -> ServiceDescription {
     client.services().describe(service).await.unwrap_or_default()
 }
 
-/// What has come of a registration.
-fn sentence(
+/// Summarizes a registration, and points out a changed health check or an ignored weight.
+fn sentence/*=>summarize*/(
     register: &RegisterService,
     registered: &RegisterInstanceResponse,
     known: &Service,
@@ -77,8 +78,8 @@ fn sentence(
     sentence
 }
 
-/// Describes a Thrift instance's format, as the next part of the sentence.
-fn speaks(thrift: ThriftInstance) -> String {
+/// Describes a Thrift instance's format, as a clause to append to the summary.
+fn speaks/*=>thrift_format_clause*/(thrift: ThriftInstance) -> String {
     match (thrift_text(&thrift), thrift.protocol()) {
         (text, _) if text.is_empty() => "; its format is detected on the first call (set it with --thrift)".to_owned(),
         (text, ThriftProtocol::Json) => {
@@ -126,8 +127,8 @@ fn builder(client: &Client, register: &RegisterService) -> Result<InstanceBuilde
         instance = instance.tls(ca, register.tls_name.clone().unwrap_or_default());
     }
     let interval_ms = register.check_interval.map_or(0, |every| u32::try_from(every.as_millis()).unwrap_or(u32::MAX));
-    if let Some(speaks) = &register.thrift {
-        instance = instance.thrift(speaks.clone());
+    if let Some(format) = &register.thrift {
+        instance = instance.thrift(format.clone());
     }
     Ok(instance.check(HealthCheck { kind: Some(register.check.clone()), interval_ms, ..Default::default() }))
 }
@@ -141,18 +142,18 @@ mod tests {
     use crate::{Cli, args};
 
     #[test]
-    fn a_registration_says_whether_calls_go_there() {
-        let well =
+    fn reports_instance_health() {
+        let healthy_response =
             RegisterInstanceResponse { instance: 3, home: "n1".into(), ttl_ms: 0, healthy: true, ..Default::default() };
         let service = Service { grpc_services: vec!["shop.Cart".into()], ..Service::default() };
-        let object = registered_json(&well, &service);
-        assert_eq!((health(&well).as_str(), &object["healthy"]), ("it is healthy", &Value::Bool(true)));
+        let object = registered_json(&healthy_response, &service);
+        assert_eq!((health(&healthy_response).as_str(), &object["healthy"]), ("it is healthy", &Value::Bool(true)));
         assert_eq!(object["grpc_services"], json!(["shop.Cart"]));
-        let other = RegisterInstanceResponse { reason: "it speaks Thrift".into(), ..well.clone() };
+        let other = RegisterInstanceResponse { reason: "it speaks Thrift".into(), ..healthy_response.clone() };
         assert_eq!(health(&other), "it passes its check, but it speaks Thrift");
-        let sick = RegisterInstanceResponse { healthy: false, reason: "connection refused".into(), ..well };
-        assert!(health(&sick).ends_with("until it passes its check: connection refused"));
-        let object = registered_json(&sick, &service);
+        let unhealthy_response = RegisterInstanceResponse { healthy: false, reason: "connection refused".into(), ..healthy_response };
+        assert!(health(&unhealthy_response).ends_with("until it passes its check: connection refused"));
+        let object = registered_json(&unhealthy_response, &service);
         assert_eq!((&object["healthy"], &object["reason"]), (&json!(false), &json!("connection refused")));
     }
 
@@ -166,37 +167,37 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_says_what_it_has_changed() {
+    fn reports_routes_and_changed_health_check() {
         let route = "http://shop.example".to_owned();
         let service = Service { name: "http:shop".into(), grpc_services: vec![route], ..Service::default() };
         let healthz = HealthCheck { kind: Some(Kind::HttpPath("/healthz".into())), ..HealthCheck::default() };
         let before = Instance { check: Some(healthz), ..Instance::default() };
-        let answer = RegisterInstanceResponse { home: "n1".into(), ..Default::default() };
-        let said = |line| sentence(&registration(line), &answer, &service, Some(&before));
-        let again = said("http:shop");
+        let response = RegisterInstanceResponse { home: "n1".into(), ..Default::default() };
+        let summary = |line| sentence(&registration(line), &response, &service, Some(&before));
+        let again = summary("http:shop");
         assert!(again.contains("routes: http://shop.example"), "{again}");
         assert!(again.contains("health check changed from http:/healthz to tcp"), "{again}");
-        assert!(!said("http:shop --check http:/healthz").contains("health check changed"));
+        assert!(!summary("http:shop --check http:/healthz").contains("health check changed"));
     }
 
     #[test]
-    fn a_registration_says_who_can_call_a_thrift_server() {
-        let said = |text: &str| speaks(weft_api::checks::thrift(text).expect("it is right"));
-        assert_eq!(said("binary,framed"), "; it uses binary,framed");
-        assert!(said("json,unframed").ends_with("only clients that use the JSON protocol can call it"));
-        assert!(said("").contains("detected on the first call"));
+    fn reports_thrift_format() {
+        let clause = |text: &str| speaks(weft_api::checks::thrift(text).expect("a valid format"));
+        assert_eq!(clause("binary,framed"), "; it uses binary,framed");
+        assert!(clause("json,unframed").ends_with("only clients that use the JSON protocol can call it"));
+        assert!(clause("").contains("detected on the first call"));
     }
 
     #[test]
-    fn flags_that_miss_their_service_are_told_what_they_are_for() {
+    fn rejects_inapplicable_flags_with_hint() {
         for (line, part) in [
             ("shopx --host shop.example", "use http:shopx"),
             ("shopx --path /x", "use http:shopx"),
             ("shop.Cart --tls-ca ca.pem", "--node-tls-ca"),
         ] {
-            let wrong = check(&registration(line)).expect_err(line).message;
-            assert!(wrong.contains(part), "{wrong}");
+            let error = check(&registration(line)).expect_err(line).message;
+            assert!(error.contains(part), "{error}");
         }
-        check(&registration("http:shop --host shop.example --tls --tls-ca ca.pem")).expect("it is right");
+        check(&registration("http:shop --host shop.example --tls --tls-ca ca.pem")).expect("valid flags");
     }
 }

@@ -1,4 +1,5 @@
-//! What an IDL says of a struct, as `thrift --gen json:merge` writes it. Nodes read that, and no IDL.
+//! Describes a struct in the JSON format of `thrift --gen json:merge`. Nodes accept this format as a schema, not IDL
+//! source.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,10 @@ use weft_thrift_idl::{DEPTH_MAX, Requiredness};
 use super::idl::{Fields, Idl, Shape, Typed};
 
 impl Idl {
-    /// Describes a struct of the first file, and all that are in it.
+    /// Describes a struct of the main file and every struct that it references.
     ///
     /// # Errors
-    /// There is none of this name, or somewhere in it are two of one name.
+    /// Fails if there is no such struct, or if it references two different structs with the same name.
     pub(super) fn describe(&self, name: &str) -> Result<Value, String> {
         let mut describing = Describing { idl: self, waiting: vec![self.structure(name)?], structs: BTreeMap::new() };
         while let Some(fields) = describing.waiting.pop() {
@@ -22,11 +23,11 @@ impl Idl {
     }
 }
 
-struct Describing<'a> {
+struct Describing/*=>DescriptionBuilder*/<'a> {
     idl: &'a Idl,
-    /// Structs that were met, and may be described already.
-    waiting: Vec<Fields<'a>>,
-    /// By name, each with its source.
+    /// Referenced structs still to visit. Some may have been described already.
+    waiting/*=>pending*/: Vec<Fields<'a>>,
+    /// Finished descriptions by struct name, each with the index of its source file.
     structs: BTreeMap<&'a str, (usize, Value)>,
 }
 
@@ -58,8 +59,8 @@ impl<'a> Describing<'a> {
         Ok(())
     }
 
-    /// The id of a type, and what that leaves open.
-    fn written(&mut self, typed: Typed<'a>, depth: usize) -> Result<(&'static str, Value), String> {
+    /// Returns a type's `typeId` and its details, which are null for a primitive type.
+    fn written/*=>describe_type*/(&mut self, typed: Typed<'a>, depth: usize) -> Result<(&'static str, Value), String> {
         // A typedef can contain itself, as in `typedef list<Tree> Tree`.
         if depth > DEPTH_MAX {
             return Err(format!(

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use weft_thrift_idl::{Document, Enum, Field, Function, Struct, Type};
 
-/// Aliases that are followed to a type; more lead in a circle.
+/// Maximum length of a chain of typedefs or `extends` clauses. A longer chain is treated as a cycle.
 const ALIASES_MAX: usize = 100;
 
-/// A file with all that it includes.
+/// A parsed `.thrift` file and everything it includes. The main file is source 0.
 pub(super) struct Idl {
     sources: Vec<Source>,
 }
@@ -20,34 +20,34 @@ struct Source {
     includes: BTreeMap<String, Result<usize, PathBuf>>,
 }
 
-/// A type where it is named: in which source.
+/// A type, with the index of the source file in which its name must be resolved.
 #[derive(Clone, Copy)]
-pub(super) struct Typed<'a> {
+pub(super) struct Typed/*=>ScopedType*/<'a> {
     source: usize,
     ty: &'a Type,
 }
 
-/// Fields of a struct, the arguments of a method, or what it may throw.
+/// The fields of a struct, or the arguments or declared exceptions of a method.
 #[derive(Clone, Copy)]
 pub(super) struct Fields<'a> {
     pub(super) source: usize,
-    /// Whose they are, for people.
+    /// The name of the struct or method.
     pub(super) name: &'a str,
     pub(super) all: &'a [Field],
     /// Whether `required` is enforced. It is not for arguments, which Thrift libraries may omit.
     pub(super) is_strict: bool,
-    /// One of them is there.
+    /// Whether the fields form a union, in which exactly one is set.
     pub(super) is_union: bool,
 }
 
-/// A method.
+/// A method, with the index of the source file that defines it.
 pub(super) struct Method<'a> {
     source: usize,
     pub(super) function: &'a Function,
 }
 
-/// What a type is, without aliases.
-pub(super) enum Shape<'a> {
+/// A type with all typedefs resolved.
+pub(super) enum Shape/*=>ResolvedType*/<'a> {
     Void,
     Bool,
     I8,
@@ -66,17 +66,17 @@ pub(super) enum Shape<'a> {
 }
 
 impl Idl {
-    /// Reads a file and all that it includes.
+    /// Reads a file and everything it includes.
     ///
     /// # Errors
-    /// Names the file, the place in it, and what is wrong.
+    /// The message gives the file, the position and the problem.
     pub(super) fn read(file: &Path) -> Result<Idl, String> {
         let mut idl = Idl { sources: Vec::new() };
         idl.add(file)?;
         Ok(idl)
     }
 
-    /// The place of a file among the sources.
+    /// Loads a file and its includes unless it is already loaded, and returns its index in `sources`.
     fn add(&mut self, path: &Path) -> Result<usize, String> {
         let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
         if let Some(known) = self.sources.iter().position(|source| source.path == path) {
@@ -87,32 +87,32 @@ impl Idl {
         let document = weft_thrift_idl::parse(&String::from_utf8_lossy(&bytes));
         let document = document.map_err(|error| format!("{}:{error}", path.display()))?;
         let included = document.includes.clone();
-        let at = self.sources.len();
-        let folder = path.parent().unwrap_or(Path::new("")).to_owned();
+        let index = self.sources.len();
+        let directory = path.parent().unwrap_or(Path::new("")).to_owned();
         self.sources.push(Source { path, document, includes: BTreeMap::new() });
         for name in included {
-            let file = folder.join(&name);
+            let file = directory.join(&name);
             let other = if file.exists() { Ok(self.add(&file)?) } else { Err(file) };
             let stem = Path::new(&name).file_stem().unwrap_or_default().to_string_lossy().into_owned();
-            self.sources[at].includes.insert(stem, other);
+            self.sources[index].includes.insert(stem, other);
         }
-        Ok(at)
+        Ok(index)
     }
 
-    /// A method of a service of the first file, or of one that it extends. If the file has one service alone, it is that,
-    /// whatever name it is registered under.
+    /// Finds a method in a service of the main file, or in a service that it extends. If the file defines only one
+    /// service, that one is used whatever `service` is, because it may be registered under another name.
     ///
     /// # Errors
-    /// What there is instead.
+    /// If the service or method does not exist, the message lists those that do.
     pub(super) fn method(&self, service: &str, method: &str) -> Result<Method<'_>, String> {
         let mut source = 0;
         let mut name = service;
         let mut known = Vec::new();
         for _ in 0..ALIASES_MAX {
-            let here = || self.sources[source].document.services.iter();
-            let only = here().next().filter(|_| source == 0 && here().count() == 1);
-            let Some(found) = here().find(|found| found.name == name).or(only) else {
-                let all: Vec<&str> = here().map(|service| service.name.as_str()).collect();
+            let services = || self.sources[source].document.services.iter();
+            let only = services().next().filter(|_| source == 0 && services().count() == 1);
+            let Some(found) = services().find(|found| found.name == name).or(only) else {
+                let all: Vec<&str> = services().map(|service| service.name.as_str()).collect();
                 let path = self.sources[source].path.display();
                 return Err(format!("{path} has no service {name:?}; it has {}", all.join(", ")));
             };
@@ -126,10 +126,10 @@ impl Idl {
         Err(format!("service {service:?} has no method {method:?}; it has {}", known.join(", ")))
     }
 
-    /// A struct, union or exception of the first file.
+    /// Finds a struct, union or exception in the main file.
     ///
     /// # Errors
-    /// What there is instead.
+    /// If it does not exist, the message lists those that do.
     pub(super) fn structure(&self, name: &str) -> Result<Fields<'_>, String> {
         let all = || self.sources[0].document.structs.iter().map(|found| structure(0, found));
         all().find(|found| found.name == name).ok_or_else(|| {
@@ -138,11 +138,11 @@ impl Idl {
         })
     }
 
-    /// What a type is.
+    /// Resolves a type by following typedefs.
     ///
     /// # Errors
-    /// Nobody defines it.
-    pub(super) fn shape<'a>(&'a self, typed: Typed<'a>) -> Result<Shape<'a>, String> {
+    /// Fails if the type is undefined or the typedefs form a cycle.
+    pub(super) fn shape/*=>resolve*/<'a>(&'a self, typed: Typed<'a>) -> Result<Shape<'a>, String> {
         let Typed { mut source, mut ty } = typed;
         for _ in 0..ALIASES_MAX {
             let of = |ty: &'a Type| Typed { source, ty };
@@ -172,7 +172,10 @@ impl Idl {
                 return Ok(Shape::Struct(structure(defining, found)));
             }
             match document.typedefs.iter().find(|alias| alias.name == name) {
-                Some(alias) => (source, ty) = (defining, &alias.ty),
+                Some(alias) => {
+                    source = defining;
+                    ty = &alias.ty;
+                }
                 None if *ty == Type::Uuid => return Ok(Shape::Uuid),
                 None => return Err(format!("{} does not define {name}", path.display())),
             }
@@ -200,8 +203,8 @@ fn structure(source: usize, found: &Struct) -> Fields<'_> {
 }
 
 impl<'a> Fields<'a> {
-    /// The type of one of them.
-    pub(super) fn typed(&self, field: &'a Field) -> Typed<'a> {
+    /// Returns the type of one of these fields.
+    pub(super) fn typed/*=>field_type*/(&self, field: &'a Field) -> Typed<'a> {
         Typed { source: self.source, ty: &field.ty }
     }
 }

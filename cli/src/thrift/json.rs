@@ -1,4 +1,4 @@
-//! JSON as an IDL has it, to values of Thrift and back.
+//! Converts between JSON and Thrift values, guided by an IDL.
 
 use serde_json::{Map, Number, Value};
 use weft_thrift_idl::{Enum, Requiredness};
@@ -8,28 +8,28 @@ use super::idl::{Fields, Idl, Shape, Typed};
 use crate::encode;
 
 impl Idl {
-    /// An object with these fields, as a struct. `place` names it for people.
+    /// Converts a JSON object to a struct with these fields. `path` locates the object in error messages.
     ///
     /// # Errors
-    /// Where it is wrong, and what would be right.
-    pub(super) fn to_struct(&self, fields: &Fields<'_>, json: &Value, place: &str) -> Result<Tree, String> {
-        let Value::Object(object) = json else { return Err(format!("{place}: expected an object, found {json}")) };
+    /// The message gives the path of the invalid value and what was expected.
+    pub(super) fn to_struct(&self, fields: &Fields<'_>, json: &Value, path: &str) -> Result<Tree, String> {
+        let Value::Object(object) = json else { return Err(format!("{path}: expected an object, found {json}")) };
         let names = || fields.all.iter().map(|field| field.name.as_str());
         if let Some(unknown) = object.keys().find(|key| names().all(|name| name != key.as_str())) {
             let all: Vec<&str> = names().collect();
             let all = if all.is_empty() { "no fields".to_owned() } else { all.join(", ") };
-            return Err(format!("{place}: unknown field {unknown:?}; {} accepts {all}", fields.name));
+            return Err(format!("{path}: unknown field {unknown:?}; {} accepts {all}", fields.name));
         }
         let mut tree = Vec::new();
         for field in fields.all {
             let name = field.name.as_str();
             match object.get(name).filter(|value| !value.is_null()) {
                 Some(value) => {
-                    let value = self.to_tree(fields.typed(field), value, &format!("{place}.{name}"))?;
+                    let value = self.to_tree(fields.typed(field), value, &format!("{path}.{name}"))?;
                     tree.push((field.id, value));
                 }
                 None if fields.is_strict && field.requiredness == Requiredness::Required => {
-                    return Err(format!("{place}: missing field {name:?}, which {} requires", fields.name));
+                    return Err(format!("{path}: missing field {name:?}, which {} requires", fields.name));
                 }
                 None => {}
             }
@@ -37,12 +37,12 @@ impl Idl {
         Ok(Tree::Struct(tree))
     }
 
-    fn to_tree(&self, typed: Typed<'_>, json: &Value, place: &str) -> Result<Tree, String> {
-        let wrong = |wanted: &str| format!("{place}: expected {wanted}, found {json}");
+    fn to_tree(&self, typed: Typed<'_>, json: &Value, path: &str) -> Result<Tree, String> {
+        let wrong = |wanted: &str| format!("{path}: expected {wanted}, found {json}");
         let text = |wanted: &str| json.as_str().ok_or_else(|| wrong(wanted));
         let elements = || json.as_array().ok_or_else(|| wrong("a list"));
         let all = |of: Typed<'_>| {
-            let element = |(at, value)| self.to_tree(of, value, &format!("{place}[{at}]"));
+            let element = |(at, value)| self.to_tree(of, value, &format!("{path}[{at}]"));
             elements()?.iter().enumerate().map(element).collect::<Result<Vec<_>, _>>()
         };
         Ok(match self.shape(typed)? {
@@ -62,17 +62,17 @@ impl Idl {
                 let all = || numbers(names).map(|(name, _)| name).collect::<Vec<_>>().join(", ");
                 Tree::I32(number.ok_or_else(|| wrong(&format!("one of {}, or a number", all())))?)
             }
-            Shape::Struct(fields) => self.to_struct(&fields, json, place)?,
+            Shape::Struct(fields) => self.to_struct(&fields, json, path)?,
             Shape::List(of) => Tree::List(self.kind(of)?, all(of)?),
             Shape::Set(of) => Tree::Set(self.kind(of)?, all(of)?),
             Shape::Map(key, value) => {
                 let entry = |key_json: &Value, value_json: &Value| {
-                    let place = format!("{place}[{key_json}]");
-                    Ok::<_, String>((self.to_tree(key, key_json, &place)?, self.to_tree(value, value_json, &place)?))
+                    let path = format!("{path}[{key_json}]");
+                    Ok::<_, String>((self.to_tree(key, key_json, &path)?, self.to_tree(value, value_json, &path)?))
                 };
                 let entries = match json {
                     Value::Object(object) => {
-                        // Keys of JSON are text, whatever they are in the IDL.
+                        // JSON keys are always strings, so parse them if the IDL's key type is not.
                         let is_text =
                             matches!(self.shape(key)?, Shape::Text | Shape::Binary | Shape::Uuid | Shape::Enum(_));
                         let key_of = |key: &String| match is_text {
@@ -95,7 +95,7 @@ impl Idl {
         })
     }
 
-    /// The type of elements, as it is written.
+    /// Returns the wire type of a container's elements.
     fn kind(&self, typed: Typed<'_>) -> Result<Kind, String> {
         Ok(match self.shape(typed)? {
             Shape::Void => return Err("a container element cannot have the type void".to_owned()),
@@ -114,7 +114,8 @@ impl Idl {
         })
     }
 
-    /// A value of this type as JSON. What does not fit the IDL, or is not in it, is shown as far as it can be without.
+    /// Converts a Thrift value to JSON. Values that the IDL does not declare, or declares with another type, fall back
+    /// to `to_untyped_json`.
     pub(super) fn to_json(&self, typed: Typed<'_>, tree: &Tree) -> Result<Value, String> {
         let all = |of: Typed<'_>, elements: &[Tree]| {
             elements.iter().map(|element| self.to_json(of, element)).collect::<Result<Vec<_>, _>>()
@@ -139,8 +140,8 @@ impl Idl {
                 all(of, elements)?.into()
             }
             (Shape::Map(key, value), Tree::Map(_, _, entries)) => {
-                let entry = |(its_key, its_value): &(Tree, Tree)| {
-                    Ok::<_, String>((self.to_json(key, its_key)?, self.to_json(value, its_value)?))
+                let entry = |(entry_key, entry_value): &(Tree, Tree)| {
+                    Ok::<_, String>((self.to_json(key, entry_key)?, self.to_json(value, entry_value)?))
                 };
                 map(&entries.iter().map(entry).collect::<Result<Vec<_>, _>>()?)
             }
@@ -149,8 +150,8 @@ impl Idl {
     }
 }
 
-/// A value without an IDL: fields by their ids; text where bytes are that.
-pub(super) fn plain(tree: &Tree) -> Value {
+/// Converts a Thrift value to JSON without an IDL. Fields are keyed by ID, and bytes are shown as text where possible.
+pub(super) fn plain/*=>to_untyped_json*/(tree: &Tree) -> Value {
     let all = |elements: &[Tree]| elements.iter().map(plain).collect::<Vec<_>>().into();
     match tree {
         Tree::Bool(value) => (*value).into(),
@@ -158,7 +159,7 @@ pub(super) fn plain(tree: &Tree) -> Value {
         Tree::I16(value) => (*value).into(),
         Tree::I32(value) => (*value).into(),
         Tree::I64(value) => (*value).into(),
-        // JSON has no number for what is none.
+        // JSON cannot represent NaN or infinity, so those become strings.
         Tree::Double(value) => Number::from_f64(*value).map_or_else(|| value.to_string().into(), Value::Number),
         Tree::Bytes(bytes) => encode::show(bytes).into(),
         Tree::Uuid(bytes) => {
@@ -175,7 +176,7 @@ pub(super) fn plain(tree: &Tree) -> Value {
     }
 }
 
-/// An object, if the keys can be its names; else pairs.
+/// Converts map entries to a JSON object if all keys are scalars, and to a list of pairs otherwise.
 fn map(entries: &[(Value, Value)]) -> Value {
     let name = |key: &Value| match key {
         Value::String(name) => Some(name.clone()),
@@ -188,7 +189,7 @@ fn map(entries: &[(Value, Value)]) -> Value {
     named.map_or_else(pairs, Value::Object)
 }
 
-fn whole<T: TryFrom<i64>>(json: &Value) -> Option<T> {
+fn whole/*=>integer*/<T: TryFrom<i64>>(json: &Value) -> Option<T> {
     json.as_i64().and_then(|number| T::try_from(number).ok())
 }
 

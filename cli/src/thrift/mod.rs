@@ -1,4 +1,4 @@
-//! `weft thrift`: calls of Thrift services with JSON, by their IDL, and what captured bytes are.
+//! `weft thrift`: calls Thrift services with JSON arguments converted through an IDL, and decodes captured traffic.
 
 mod describe;
 mod idl;
@@ -30,10 +30,10 @@ use super::server::Target;
 use idl::{Idl, Method};
 use weft_node::TOKEN;
 
-/// The field of an answer that has the result; the others are exceptions.
+/// The field ID of the return value in a reply. Other IDs are declared exceptions.
 const RESULT_ID: i16 = 0;
-/// Beside the deadline of a call, for its way.
-const ANSWER_MORE: Duration = Duration::from_secs(1);
+/// Time to wait beyond the call's deadline, to allow for network latency.
+const ANSWER_MORE/*=>RESPONSE_GRACE*/: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(command: Thrift, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
@@ -43,13 +43,13 @@ pub(crate) async fn run(command: Thrift, target: &Target, output: &mut Output) -
     }
 }
 
-/// What a .thrift file says of a struct, as nodes read it.
+/// Converts the struct `name` in a .thrift file to the JSON description that nodes accept as a schema.
 pub(super) fn description(file: &Path, name: &str) -> Result<String, Failure> {
     let described = Idl::read(file).and_then(|idl| idl.describe(name));
     described.map(|described| described.to_string()).map_err(Failure::invalid)
 }
 
-async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result<(), Failure> {
+async fn make/*=>make_call*/(call: &ThriftCall, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let idl = Idl::read(&call.idl).map_err(Failure::invalid)?;
     let method = idl.method(&call.service, &call.method).map_err(Failure::invalid)?;
     let arguments = match call.data.as_deref() {
@@ -76,14 +76,14 @@ async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result
     let request =
         Envelope::Header(Header { info, ..Header::default() }).wrap(head.join(&arguments.write(head.protocol)));
 
-    let answering = async {
+    let exchange = async {
         let mut io = connect(call, &target.tls()?).await?;
         let lost =
             |error: std::io::Error| Failure::failed(format!("the connection to {} failed: {error}", call.address));
         io.write_all(&request).await.map_err(lost)?;
         io.flush().await.map_err(lost)?;
         if kind == MessageType::Oneway {
-            // It is read before the connection ends.
+            // Shut down gracefully, so that the node reads the call before the connection closes.
             return io.shutdown().await.map(|()| None).map_err(lost);
         }
         let mut messages = Messages::new(Transport::Header, Limits::default());
@@ -99,16 +99,16 @@ async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result
             }
         }
     };
-    let answer = tokio::time::timeout(call.timeout + ANSWER_MORE, answering).await;
-    match answer.map_err(|_| Failure::late("the call has not ended", call.timeout))?? {
-        Some(answer) => output.line(result(&idl, &method, &answer)?),
+    let response = tokio::time::timeout(call.timeout + ANSWER_MORE, exchange).await;
+    match response.map_err(|_| Failure::late("the call did not complete", call.timeout))?? {
+        Some(response) => output.line(result(&idl, &method, &response)?),
         None => Ok(()),
     }
 }
 
-/// The struct of a call's arguments, from at most one object.
+/// Builds the argument struct from the `--json` values, of which at most one may be non-empty.
 fn arguments(idl: &Idl, method: &Method<'_>, json: &[String]) -> Result<Tree, Failure> {
-    // `--json` without a value asks for JSON of failures, and brings no arguments.
+    // `--json` without a value selects JSON output and supplies no arguments.
     let given: Vec<&String> = json.iter().filter(|text| !text.trim().is_empty()).collect();
     let text = match given.as_slice() {
         [] => "{}",
@@ -124,13 +124,13 @@ fn parse_arguments(idl: &Idl, method: &Method<'_>, text: &str, flag: &str) -> Re
     idl.to_struct(&method.arguments(), &json, flag).map_err(Failure::invalid)
 }
 
-/// What a method has returned, as JSON.
+/// Decodes a reply's return value as JSON.
 ///
 /// # Errors
-/// The exception that it, or somebody on the way, has thrown.
-fn result(idl: &Idl, method: &Method<'_>, answer: &bytes::Bytes) -> Result<Value, Failure> {
+/// Fails with the exception that the method or a proxy threw, or if the reply is malformed.
+fn result/*=>decode_reply*/(idl: &Idl, method: &Method<'_>, response: &bytes::Bytes) -> Result<Value, Failure> {
     let unreadable = |error: Error| Failure::failed(format!("cannot decode the response: {error}"));
-    let (head, body) = Head::split(answer).map_err(unreadable)?;
+    let (head, body) = Head::split(response).map_err(unreadable)?;
     if head.kind == MessageType::Exception {
         return Err(Failure::thrown(&Exception::read(head.protocol, &body).map_err(unreadable)?.message));
     }

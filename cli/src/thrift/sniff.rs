@@ -1,4 +1,4 @@
-//! `weft thrift sniff`: takes captured bytes apart.
+//! `weft thrift sniff`: decodes captured Thrift traffic.
 
 use std::io::Read;
 use std::path::Path;
@@ -21,25 +21,25 @@ pub(super) fn run(file: &Path, output: &mut Output) -> Result<(), Failure> {
     if bytes.is_empty() {
         return Err(Failure::invalid(format!("{} is empty", file.display())));
     }
-    let (found, cut) = messages(bytes.into())?;
+    let (found, truncated_bytes) = messages(bytes.into())?;
     for message in found {
         output.say(&message.json(), message.sentence())?;
     }
-    if cut > 0 {
-        output.say(&json!({ "cut_off_bytes": cut }), format_args!("{cut} bytes of a message whose end is missing"))?;
+    if truncated_bytes > 0 {
+        output.say(&json!({ "cut_off_bytes": truncated_bytes }), format_args!("{truncated_bytes} bytes of a truncated message"))?;
     }
     Ok(())
 }
 
-/// What is said of a message.
-pub(super) struct Found {
+/// A decoded message.
+pub(super) struct Found/*=>SniffedMessage*/ {
     transport: &'static str,
     protocol: &'static str,
     kind: &'static str,
     method: String,
     seqid: i32,
     headers: Map<String, Value>,
-    /// `None` in JSON, whose values are told apart by the IDL only.
+    /// `None` for the JSON protocol, whose values cannot be decoded without the IDL.
     fields: Option<Value>,
 }
 
@@ -93,27 +93,27 @@ impl Found {
         let Found { transport, protocol, kind, method, seqid, headers, fields } = self;
         let headers =
             if headers.is_empty() { String::new() } else { format!(", headers {}", Value::from(headers.clone())) };
-        let fields = fields.as_ref().map_or("its fields need the IDL".to_owned(), |fields| format!("fields {fields}"));
+        let fields = fields.as_ref().map_or("decoding its fields requires the IDL".to_owned(), |fields| format!("fields {fields}"));
         format!("{transport}, {protocol}: {kind} {method}, seqid {seqid}{headers}, {fields}")
     }
 }
 
-/// All messages in what one end of a connection has sent, and bytes of one that is cut off behind them.
+/// Decodes one direction of a connection. Returns its messages and the length of a truncated message at the end, or 0.
 ///
 /// # Errors
-/// What the bytes are instead, or where they end being Thrift.
+/// Fails if the bytes are TLS, are not Thrift or contain an invalid message.
 pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
     let transport = match detect(&bytes) {
         Ok(Opening::Thrift(transport)) => transport,
-        Ok(Opening::Tls) => return Err(Failure::invalid("this is TLS: what is within cannot be read")),
+        Ok(Opening::Tls) => return Err(Failure::invalid("the input is TLS-encrypted and cannot be decoded")),
         Err(error) => return Err(Failure::invalid(format!("the input is not Thrift: {error}"))),
     };
-    let mut of = Messages::new(transport, Limits::default());
+    let mut decoder = Messages::new(transport, Limits::default());
     let mut found = Vec::new();
     let mut rest = BytesMut::from(bytes);
     while !rest.is_empty() {
         let left = rest.len();
-        let message = of.next(&mut rest).and_then(|it| Found::read(transport, &it.envelope, &it.payload));
+        let message = decoder.next(&mut rest).and_then(|it| Found::read(transport, &it.envelope, &it.payload));
         match message {
             Ok(message) => found.push(message),
             Err(Error::Incomplete) if !found.is_empty() => return Ok((found, left)),

@@ -1,4 +1,4 @@
-//! JSON by an IDL, and back.
+//! Tests of conversion between JSON and Thrift, IDL loading and `weft thrift sniff`.
 
 use serde_json::json;
 
@@ -28,16 +28,16 @@ service Cart extends Base {
 "#;
 
 fn idl() -> Idl {
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("shared.thrift"), SHARED).expect("written");
-    std::fs::write(folder.path().join("cart.thrift"), CART).expect("written");
-    Idl::read(&folder.path().join("cart.thrift")).expect("two good files")
+    let directory = tempfile::tempdir().expect("a directory");
+    std::fs::write(directory.path().join("shared.thrift"), SHARED).expect("written");
+    std::fs::write(directory.path().join("cart.thrift"), CART).expect("written");
+    Idl::read(&directory.path().join("cart.thrift")).expect("two good files")
 }
 
 #[test]
-fn what_an_idl_describes_comes_back_as_it_was() {
+fn json_round_trips_through_thrift() {
     let idl = idl();
-    let method = idl.method("Cart", "get").expect("it is there");
+    let method = idl.method("Cart", "get").expect("it is defined");
     let item = json!({
         "name": "tea", "size": "HUGE", "parts": [{"name": "leaf", "size": "SMALL"}],
         "notes": {"7": "AAE="}, "prices": [9_000_000_000_i64], "id": "00112233-4455-6677-8899-aabbccddeeff",
@@ -47,20 +47,20 @@ fn what_an_idl_describes_comes_back_as_it_was() {
     let tree = arguments(&idl, &method, &[text]).expect("good arguments");
     let Tree::Struct(fields) = &tree else { panic!("{tree:?}") };
     assert_eq!(fields[0], (1, Tree::Bytes("u1".into())));
-    let answer = |id, value: &Tree| {
+    let reply = |id, value: &Tree| {
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Reply, name: "get", seqid: 1 };
         result(&idl, &method, &head.join(&Tree::Struct(vec![(id, value.clone())]).write(head.protocol)).into())
     };
-    assert_eq!(answer(0, &fields[1].1).expect("a result"), item);
-    let gone = answer(1, &Tree::Struct(vec![(1, Tree::Bytes("eaten".into()))])).expect_err("thrown");
+    assert_eq!(reply(0, &fields[1].1).expect("a result"), item);
+    let gone = reply(1, &Tree::Struct(vec![(1, Tree::Bytes("eaten".into()))])).expect_err("thrown");
     assert_eq!(gone.message, "get threw gone: {\"why\":\"eaten\"}");
     assert!(idl.method("Cart", "ping").is_ok() && idl.method("Cart", "note").expect("there").function.oneway);
 }
 
 #[test]
-fn wrong_arguments_are_told_by_their_place() {
+fn argument_errors_include_path() {
     let idl = idl();
-    let method = idl.method("Cart", "get").expect("it is there");
+    let method = idl.method("Cart", "get").expect("it is defined");
     for (json, wanted) in [
         ("[]", "--json: expected an object, found []"),
         ("{\"usr\": 1}", "--json: unknown field \"usr\"; get accepts user, like"),
@@ -75,15 +75,15 @@ fn wrong_arguments_are_told_by_their_place() {
         let failure = arguments(&idl, &method, &[json.to_owned()]).expect_err(json);
         assert!(failure.message.contains(wanted), "{json}: {}", failure.message);
     }
-    let unknown = idl.method("Cart", "put").err().expect("there is none");
+    let unknown = idl.method("Cart", "put").err().expect("no such method");
     assert_eq!(unknown, "service \"Cart\" has no method \"put\"; it has get, note, ping");
-    assert!(idl.method("Shop", "get").err().expect("there is none").contains("it has Base, Cart"));
+    assert!(idl.method("Shop", "get").err().expect("no such service").contains("it has Base, Cart"));
 }
 
 #[test]
-fn an_idl_is_a_schema_of_events() {
-    let description = idl().describe("Item").expect("it is there").to_string();
-    let schema = weft_schemas::Schema::thrift(description.as_bytes(), "Item").expect("nodes read it");
+fn struct_description_validates_events() {
+    let description = idl().describe("Item").expect("it is defined").to_string();
+    let schema = weft_schemas::Schema::thrift(description.as_bytes(), "Item").expect("a valid schema");
     let item = json!({
         "name": "tea", "size": 5, "parts": [{"name": "leaf"}], "notes": {"7": "AAE="}, "prices": [9],
         "id": "00112233-4455-6677-8899-aabbccddeeff", "weight": 0.5,
@@ -98,9 +98,9 @@ fn an_idl_is_a_schema_of_events() {
 }
 
 fn read(text: &[u8]) -> Result<Idl, String> {
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("old.thrift"), text).expect("written");
-    Idl::read(&folder.path().join("old.thrift"))
+    let directory = tempfile::tempdir().expect("a directory");
+    std::fs::write(directory.path().join("old.thrift"), text).expect("written");
+    Idl::read(&directory.path().join("old.thrift"))
 }
 
 #[test]
@@ -121,17 +121,17 @@ fn rejects_invalid_files() {
 }
 
 #[test]
-fn captured_bytes_are_told_apart() {
+fn sniff_decodes_messages_and_rejects_other_input() {
     let head = Head { protocol: Protocol::Compact, kind: MessageType::Call, name: "get", seqid: 7 };
     let body = Tree::Struct(vec![(1, Tree::Bytes("u1".into())), (2, Tree::I32(5))]).write(head.protocol);
     let call = Envelope::Framed.wrap(head.join(&body));
-    let (found, cut) =
+    let (found, truncated_bytes) =
         sniff::messages([call.clone(), call[..9].to_vec()].concat().into()).expect("a message, and a part");
-    let said: Vec<String> = found.iter().map(sniff::Found::sentence).collect();
-    assert_eq!(said, ["framed, compact: call get, seqid 7, fields {\"1\":\"u1\",\"2\":5}"]);
-    assert_eq!((&found[0].json()["fields"]["2"], cut), (&serde_json::json!(5), 9));
+    let lines: Vec<String> = found.iter().map(sniff::Found::sentence).collect();
+    assert_eq!(lines, ["framed, compact: call get, seqid 7, fields {\"1\":\"u1\",\"2\":5}"]);
+    assert_eq!((&found[0].json()["fields"]["2"], truncated_bytes), (&serde_json::json!(5), 9));
     for (bytes, wanted) in [
-        (&b"\x16\x03\x01\x02\x00\x01"[..], "this is TLS"),
+        (&b"\x16\x03\x01\x02\x00\x01"[..], "is TLS-encrypted"),
         (b"\xde\xad\xbe\xef\xca\xfe", "is not Thrift"),
         (&call[..9], "truncated message"),
     ] {

@@ -1,4 +1,4 @@
-//! What has been counted at one moment, and how fast it grows between two of them.
+//! Counter samples, and the rates between two of them.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use weft_sdk::TopicDescription;
 
 use super::node_calls::NodeCalls;
 
-/// Events and bytes that a topic has had.
+/// A topic's totals: events ever published, and bytes stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Stored {
+pub(super) struct Stored/*=>TopicTotals*/ {
     pub(super) events: u64,
     pub(super) bytes: u64,
 }
 
 impl Stored {
-    /// Those of all its partitions, as far as their owners answer.
+    /// Sums over the partitions whose owners responded.
     pub(super) fn of(description: &TopicDescription) -> Stored {
         let partitions = &description.partitions;
         Stored {
-            events: partitions.iter().filter_map(|place| place.end_offset).sum(),
-            bytes: partitions.iter().filter_map(|place| place.bytes).sum(),
+            events: partitions.iter().filter_map(|partition| partition.end_offset).sum(),
+            bytes: partitions.iter().filter_map(|partition| partition.bytes).sum(),
         }
     }
 }
 
-/// What was counted at one moment.
+/// The counters at one point in time.
 pub(super) struct Counts {
     pub(super) at: Instant,
     pub(super) topics: BTreeMap<String, Stored>,
@@ -34,7 +34,8 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// Events of a topic a second since `before`; `None` if it was not there yet, or there is no time between.
+    /// Returns a topic's events per second since `before`, or `None` if either sample lacks the topic or no time has
+    /// passed.
     pub(super) fn events_per_s(&self, before: &Counts, topic: &str) -> Option<f64> {
         let now = self.topics.get(topic)?;
         let then = before.topics.get(topic)?;

@@ -1,22 +1,23 @@
-//! The keys that `weft top` knows, out of what a terminal sends. The backend's own parser panics on sequences that it does not expect.
+//! Parses terminal input into the keys that `weft top` handles. The backend's own parser panics on unexpected
+//! sequences.
 
-/// What a key asks for.
+/// The action bound to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Quit,
     NextTable,
     PreviousTable,
-    /// So many rows down, or up.
+    /// Scrolls down by this many rows, or up if negative.
     Rows(isize),
-    /// The same in pages.
+    /// Scrolls down by this many pages, or up if negative.
     Pages(isize),
 }
 
 const ESCAPE: u8 = 0x1b;
 const CTRL_C: u8 = 0x03;
 
-/// The keys in the bytes of one read; others are left out. A terminal writes the sequence of a key at once, so an escape with nothing
-/// behind it is the key of that name.
+/// Parses the bytes of one read and ignores unknown keys. A terminal writes each escape sequence at once, so a lone
+/// escape byte is the Esc key.
 pub(super) fn read(mut bytes: &[u8]) -> Vec<Key> {
     let mut keys = Vec::new();
     while !bytes.is_empty() {
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_told_apart() {
+    fn parses_key_sequences() {
         for (sent, keys) in [
             ("q\x03\x1b", &[Key::Quit; 3][..]),
             ("\t\x1b[Z\x1b[C", &[Key::NextTable, Key::PreviousTable, Key::NextTable]),

@@ -1,4 +1,5 @@
-//! `weft top`: nodes, topics, groups and services with their rates, again and again: on the whole screen of a terminal, else as plain tables.
+//! `weft top`: periodically shows nodes, topics, groups and services with their rates. Uses the full screen on a
+//! terminal, and prints plain tables otherwise.
 
 mod counts;
 mod keys;
@@ -28,17 +29,17 @@ use super::server::Target;
 use counts::{Counts, Stored};
 use node_calls::NodeCalls;
 
-/// Topics that are looked at each time; the first by name.
+/// Maximum number of topics to describe per refresh. The first ones by name are used.
 const TOPICS_MAX: usize = 100;
-/// Nodes, topics, groups and services.
+/// The number of tables: nodes, topics, groups and services.
 const TABLES: usize = 4;
-/// Less would be a load of its own.
+/// Minimum refresh interval. Polling faster would put noticeable load on the cluster.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// When a look has taken so long, the screen says what it waits for.
-const TELL_AFTER: Duration = Duration::from_secs(2);
+/// How long a refresh may take before the screen shows what it is waiting for.
+const TELL_AFTER/*=>REPORT_AFTER*/: Duration = Duration::from_secs(2);
 
-/// What is shown at one moment.
-struct Picture {
+/// The cluster's state at one refresh.
+struct Picture/*=>Snapshot*/ {
     status: ClusterStatus,
     members: Vec<Member>,
     flows: Vec<(String, GroupFlow)>,
@@ -47,26 +48,26 @@ struct Picture {
     counts: Counts,
 }
 
-/// A part of a picture, as people read it.
+/// One table of a snapshot, formatted for display.
 struct Table {
     title: &'static str,
     columns: &'static [&'static str],
     rows: Vec<Vec<String>>,
 }
 
-/// What a screen shows: the last picture, and why there is no newer one.
-struct Seen {
+/// The screen's contents: the latest snapshot and, if refreshing fails, the reason.
+struct Seen/*=>View*/ {
     status: ClusterStatus,
     tables: [Table; TABLES],
     /// Problems of services, and gaps in their statistics.
     call_notices: Vec<String>,
-    trouble: Option<String>,
+    trouble/*=>refresh_error*/: Option<String>,
 }
 
 impl Seen {
-    fn of(picture: &Picture, before: &Counts) -> Seen {
-        let call_notices = [picture.calls.problems(), picture.calls.notes()].concat();
-        Seen { status: picture.status.clone(), tables: tables(picture, before), call_notices, trouble: None }
+    fn of(snapshot: &Picture, before: &Counts) -> Seen {
+        let call_notices = [snapshot.calls.problems(), snapshot.calls.notes()].concat();
+        Seen { status: snapshot.status.clone(), tables: tables(snapshot, before), call_notices, trouble: None }
     }
 }
 
@@ -76,10 +77,10 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
     let interval = top.interval.max(INTERVAL_MIN);
     let first = look(&client).await?;
     if is_live {
-        let (seen, shown) = watch::channel(Seen::of(&first, &first.counts));
+        let (view_sender, view_receiver) = watch::channel(Seen::of(&first, &first.counts));
         return tokio::select! {
-            ended = terminal::show(shown) => ended,
-            never = follow(&client, first.counts, interval, &seen) => match never {},
+            ended = terminal::show(view_receiver) => ended,
+            never = follow(&client, first.counts, interval, &view_sender) => match never {},
         };
     }
     let nodes = if output.json { &top.admin_listen[..] } else { &[] };
@@ -91,45 +92,45 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
             _ = tokio::signal::ctrl_c() => return Ok(()),
             () = Output::reader_gone() => return Ok(()),
         }
-        let mut picture = look(&client).await?;
-        picture.counts.calls = NodeCalls::fetch(nodes, target, picture.status.cluster_id).await;
-        print(&picture, &before, output)?;
+        let mut snapshot = look(&client).await?;
+        snapshot.counts.calls = NodeCalls::fetch(nodes, target, snapshot.status.cluster_id).await;
+        print(&snapshot, &before, output)?;
         output.flush()?;
         if top.once {
             return Ok(());
         }
-        before = picture.counts;
+        before = snapshot.counts;
     }
 }
 
-/// Looks again and again, whatever comes of it, and tells the screen.
-async fn follow(client: &Client, mut before: Counts, interval: Duration, seen: &watch::Sender<Seen>) -> Infallible {
-    let tell = |trouble: String| seen.send_modify(|seen| seen.trouble = Some(trouble));
+/// Refreshes every `interval`, even after errors, and sends each result to the screen.
+async fn follow/*=>refresh_loop*/(client: &Client, mut before: Counts, interval: Duration, view: &watch::Sender<Seen>) -> Infallible {
+    let report_error = |error: String| view.send_modify(|view| view.trouble = Some(error));
     loop {
         sleep(interval).await;
-        let mut looking = pin!(look(client));
-        let looked = loop {
-            match timeout(TELL_AFTER, &mut looking).await {
-                Ok(looked) => break looked,
-                Err(_) => tell(client.waits_for().unwrap_or_else(|| "a node has not responded yet".into())),
+        let mut fetch = pin!(look(client));
+        let fetched = loop {
+            match timeout(TELL_AFTER, &mut fetch).await {
+                Ok(fetched) => break fetched,
+                Err(_) => report_error(client.waits_for().unwrap_or_else(|| "a node has not responded yet".into())),
             }
         };
-        match looked {
-            Ok(picture) => {
-                seen.send_replace(Seen::of(&picture, &before));
-                before = picture.counts;
+        match fetched {
+            Ok(snapshot) => {
+                view.send_replace(Seen::of(&snapshot, &before));
+                before = snapshot.counts;
             }
-            Err(failure) => tell(failure.message),
+            Err(failure) => report_error(failure.message),
         }
     }
 }
 
-async fn look(client: &Client) -> Result<Picture, Failure> {
+async fn look/*=>fetch_snapshot*/(client: &Client) -> Result<Picture, Failure> {
     let status = client.cluster().status().await?;
     let members = client.cluster().members().await?;
     let topics: Vec<String> =
         client.topics().list().await?.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
-    // A topic that was deleted since is left out.
+    // Skip topics that were deleted after they were listed.
     let described = topics.iter().map(|topic| async move {
         let stored = client.topics().describe(topic).await.map(|it| Stored::of(&it)).ok()?;
         Some((topic.clone(), stored, client.groups().flow(topic, None, None).await.unwrap_or_default()))
@@ -146,32 +147,32 @@ async fn look(client: &Client) -> Result<Picture, Failure> {
     Ok(Picture { status, members, flows, services, calls, counts })
 }
 
-fn print(picture: &Picture, before: &Counts, output: &mut Output) -> Result<(), Failure> {
+fn print(snapshot: &Picture, before: &Counts, output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(picture_json(picture, before));
+        return output.line(picture_json(snapshot, before));
     }
-    for table in tables(picture, before).into_iter().filter(|table| !table.rows.is_empty()) {
+    for table in tables(snapshot, before).into_iter().filter(|table| !table.rows.is_empty()) {
         output.table(table.columns, table.rows)?;
         output.line("")?;
     }
-    picture.calls.print_notes();
+    snapshot.calls.print_notes();
     Ok(())
 }
 
-fn tables(picture: &Picture, before: &Counts) -> [Table; TABLES] {
-    let nodes = picture.members.iter().map(|member| {
+fn tables(snapshot: &Picture, before: &Counts) -> [Table; TABLES] {
+    let nodes = snapshot.members.iter().map(|member| {
         let state = cluster::conditions(member);
         let counts = [member.shards_owned, member.replicas, member.instances].map(|count| count.to_string());
         [member.name.clone(), state].into_iter().chain(counts).collect()
     });
-    let mut topics: Vec<_> = picture.counts.topics.iter().collect();
-    let rate = |topic: &str| picture.counts.events_per_s(before, topic);
+    let mut topics: Vec<_> = snapshot.counts.topics.iter().collect();
+    let rate = |topic: &str| snapshot.counts.events_per_s(before, topic);
     // The busiest first.
     topics.sort_by(|one, other| rate(other.0).unwrap_or(0.0).total_cmp(&rate(one.0).unwrap_or(0.0)));
     let topics = topics.into_iter().map(|(name, stored)| {
         vec![name.clone(), per_s(rate(name)), stored.events.to_string(), bytesize::ByteSize(stored.bytes).to_string()]
     });
-    let groups = picture.flows.iter().map(|(topic, flow)| {
+    let groups = snapshot.flows.iter().map(|(topic, flow)| {
         let arrive = per_s(Some(flow.arrivals_per_s));
         let consumed = per_s(Some(flow.consumed_per_s));
         let counts = [flow.waiting.to_string(), flow.consumers.to_string()];
@@ -182,7 +183,7 @@ fn tables(picture: &Picture, before: &Counts) -> [Table; TABLES] {
         table("nodes", &["node", "state", "owned", "replicas", "instances"][..], nodes.collect()),
         table("topics", &["topic", "events", "stored", "size"], topics.collect()),
         table("groups", &["topic", "group", "arrivals", "consumed", "waiting", "consumers"], groups.collect()),
-        table("services", services::COLUMNS, services::rows(&picture.services, &picture.calls)),
+        table("services", services::COLUMNS, services::rows(&snapshot.services, &snapshot.calls)),
     ]
 }
 
@@ -190,24 +191,24 @@ fn per_s(rate: Option<f64>) -> String {
     rate.map_or_else(|| "?".to_owned(), |rate| format!("{rate:.1}/s"))
 }
 
-fn picture_json(picture: &Picture, before: &Counts) -> Value {
-    let counts = &picture.counts;
+fn picture_json/*=>snapshot_json*/(snapshot: &Picture, before: &Counts) -> Value {
+    let counts = &snapshot.counts;
     let topics = counts.topics.iter().map(|(name, stored)| {
         let rate = counts.events_per_s(before, name);
         json!({"name": name, "events_per_s": rate, "events": stored.events, "bytes": stored.bytes})
     });
-    let groups = picture.flows.iter().map(|(topic, flow)| {
+    let groups = snapshot.flows.iter().map(|(topic, flow)| {
         json!({
             "topic": topic, "group": flow.group, "arrivals_per_s": flow.arrivals_per_s,
             "consumed_per_s": flow.consumed_per_s, "waiting": flow.waiting, "consumers": flow.consumers,
         })
     });
-    let services = picture.services.iter().map(|service| {
+    let services = snapshot.services.iter().map(|service| {
         let rates = counts.calls.rates(&before.calls, counts.at.saturating_duration_since(before.at), &service.name);
-        services::json(service, &picture.calls, rates)
+        services::json(service, &snapshot.calls, rates)
     });
     json!({
-        "nodes": Value::from_iter(picture.members.iter().map(cluster::member_json)),
+        "nodes": Value::from_iter(snapshot.members.iter().map(cluster::member_json)),
         "topics": Value::from_iter(topics), "groups": Value::from_iter(groups), "services": Value::from_iter(services),
     })
 }

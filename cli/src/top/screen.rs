@@ -1,4 +1,4 @@
-//! What `weft top` draws: the cluster's health, the tables one below the other, and the keys.
+//! Draws the `weft top` screen: cluster health, the stacked tables and the key help.
 
 use ratatui_core::layout::{Constraint, Layout, Rect};
 use ratatui_core::style::{Style, Stylize};
@@ -14,22 +14,22 @@ use super::{Seen, TABLES, Table};
 use crate::terminal::cell;
 
 const KEYS: &str = "Tab: next table   ↑ ↓ PgUp PgDn: scroll   q: quit";
-/// Lines for what is wrong.
+/// Maximum number of lines for problems and errors.
 const NOTICE_LINES_MAX: usize = 4;
-/// Lines of a table above its rows: its title, and the names of its columns.
+/// Lines above a table's rows: the title and the column headings.
 const HEAD_LINES: usize = 2;
-/// Wider columns hold names. They are cut where a screen is narrow, so that figures are not.
-const FIGURE_CHARS_MAX: u16 = 12;
+/// Columns wider than this are assumed to hold names. On a narrow screen they are truncated, so that numbers are not.
+const FIGURE_CHARS_MAX/*=>NUMBER_CHARS_MAX*/: u16 = 12;
 
-/// Where a person has gone with the keys.
+/// The selection and scroll state.
 #[derive(Default)]
 pub(super) struct Screen {
-    /// The table that scrolls.
-    chosen: usize,
-    /// The first row that is shown of each table.
-    firsts: [usize; TABLES],
-    /// The rows that the chosen table had room for.
-    page: isize,
+    /// The index of the table that the scroll keys act on.
+    chosen/*=>selected*/: usize,
+    /// The first visible row of each table.
+    firsts/*=>scroll_offsets*/: [usize; TABLES],
+    /// The number of rows that fit in the selected table when it was last drawn.
+    page/*=>page_rows*/: isize,
 }
 
 impl Screen {
@@ -44,28 +44,28 @@ impl Screen {
         }
     }
 
-    pub(super) fn draw(&mut self, frame: &mut Frame, seen: &Seen) {
-        let notices = notices(seen);
+    pub(super) fn draw(&mut self, frame: &mut Frame, view: &Seen) {
+        let notices = notices(view);
         let width = usize::from(frame.area().width.max(1));
         let lines = notices.iter().map(|line| line.width().div_ceil(width)).sum::<usize>().min(NOTICE_LINES_MAX);
         let [top, below, middle, bottom] =
             Layout::vertical([length(1), length(lines), Constraint::Fill(1), length(1)]).areas(frame.area());
-        frame.render_widget(health(seen), top);
+        frame.render_widget(health(view), top);
         frame.render_widget(Paragraph::new(notices).wrap(Wrap { trim: true }), below);
         let areas: [Rect; TABLES] =
-            Layout::vertical(self.heights(seen, middle.height.into()).map(length)).areas(middle);
-        for (index, (table, area)) in seen.tables.iter().zip(areas).enumerate() {
+            Layout::vertical(self.heights(view, middle.height.into()).map(length)).areas(middle);
+        for (index, (table, area)) in view.tables.iter().zip(areas).enumerate() {
             self.draw_table(frame, index, table, area);
         }
-        if seen.trouble.is_some() {
+        if view.trouble.is_some() {
             frame.buffer_mut().set_style(middle, Style::new().dim());
         }
         frame.render_widget(Line::from(KEYS).dim(), bottom);
     }
 
-    /// Each table has an equal part of the lines. What one does not need goes to the chosen one first.
-    fn heights(&self, seen: &Seen, lines: usize) -> [usize; TABLES] {
-        let wanted = seen.tables.each_ref().map(|it| if it.rows.is_empty() { 1 } else { HEAD_LINES + it.rows.len() });
+    /// Gives each table an equal share of the lines. Unused lines go to the selected table first.
+    fn heights(&self, view: &Seen, lines: usize) -> [usize; TABLES] {
+        let wanted = view.tables.each_ref().map(|it| if it.rows.is_empty() { 1 } else { HEAD_LINES + it.rows.len() });
         let mut heights = wanted.map(|wanted| wanted.min(lines / TABLES));
         for index in std::iter::once(self.chosen).chain(0..TABLES) {
             let left = lines - heights.iter().sum::<usize>();
@@ -76,15 +76,15 @@ impl Screen {
 
     fn draw_table(&mut self, frame: &mut Frame, index: usize, table: &Table, area: Rect) {
         let all = table.rows.len();
-        let room = usize::from(area.height).saturating_sub(HEAD_LINES);
-        let first = self.firsts[index].min(all.saturating_sub(room));
+        let visible_rows = usize::from(area.height).saturating_sub(HEAD_LINES);
+        let first = self.firsts[index].min(all.saturating_sub(visible_rows));
         self.firsts[index] = first;
-        let mut title = Line::from(match room {
-            1.. if room < all => format!(" {}: {} to {} of {all} ", table.title, first + 1, first + room),
+        let mut title = Line::from(match visible_rows {
+            1.. if visible_rows < all => format!(" {}: {} to {} of {all} ", table.title, first + 1, first + visible_rows),
             _ => format!(" {}: {all} ", table.title),
         });
         if index == self.chosen {
-            self.page = room.cast_signed();
+            self.page = visible_rows.cast_signed();
             title = title.reversed();
         }
         let width = |(at, name): (usize, &&str)| {
@@ -92,7 +92,7 @@ impl Screen {
             let chars = u16::try_from(chars).unwrap_or(u16::MAX);
             if chars > FIGURE_CHARS_MAX { Constraint::Max(chars) } else { Constraint::Length(chars) }
         };
-        let rows = table.rows.iter().skip(first).take(room).map(|row| Row::new(row.iter().map(|text| cell(text))));
+        let rows = table.rows.iter().skip(first).take(visible_rows).map(|row| Row::new(row.iter().map(|text| cell(text))));
         let drawn = table::Table::new(rows, table.columns.iter().enumerate().map(width))
             .header(Row::new(table.columns.iter().map(|name| name.to_uppercase())).bold())
             .column_spacing(2)
@@ -105,9 +105,9 @@ fn length(lines: usize) -> Constraint {
     Constraint::Length(u16::try_from(lines).unwrap_or(u16::MAX))
 }
 
-fn health(seen: &Seen) -> Line<'_> {
-    let status = &seen.status;
-    let verdict = match (&seen.trouble, status.healthy) {
+fn health(view: &Seen) -> Line<'_> {
+    let status = &view.status;
+    let verdict = match (&view.trouble, status.healthy) {
         (Some(_), _) => "no response".red(),
         (None, true) => "healthy".green(),
         (None, false) => "not healthy".yellow(),
@@ -119,12 +119,12 @@ fn health(seen: &Seen) -> Line<'_> {
     Line::from(vec![verdict.bold(), cell(&figures).into()])
 }
 
-/// Why there is no newer picture, or else what is wrong with the cluster.
-fn notices(seen: &Seen) -> Vec<Line<'_>> {
-    match &seen.trouble {
+/// Returns the refresh error if there is one, and the cluster's problems otherwise.
+fn notices(view: &Seen) -> Vec<Line<'_>> {
+    match &view.trouble {
         Some(trouble) => vec![Line::from(format!("retrying: {}", cell(trouble))).red()],
         None => {
-            let problems = seen.status.problems.iter().chain(&seen.call_notices);
+            let problems = view.status.problems.iter().chain(&view.call_notices);
             problems.map(|problem| Line::from(cell(problem)).yellow()).collect()
         }
     }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     /// A healthy cluster of one node with 30 topics.
-    fn seen() -> Seen {
+    fn seen/*=>test_view*/() -> Seen {
         let table = |title, rows: usize| {
             let row = |at: usize| vec![format!("{title}-{at}"), format!("{at}.0/s")];
             Table { title, columns: &["name", "rate"], rows: (1..=rows).map(row).collect() }
@@ -157,10 +157,10 @@ mod tests {
         Seen { status, tables, call_notices: Vec::new(), trouble: None }
     }
 
-    /// The lines of a screen of this size, without the rules.
-    fn drawn(screen: &mut Screen, seen: &Seen, (width, height): (u16, u16)) -> Vec<String> {
+    /// Draws a screen of this size and returns its lines, without the horizontal rules.
+    fn drawn(screen: &mut Screen, view: &Seen, (width, height): (u16, u16)) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("it cannot fail");
-        let buffer = terminal.draw(|frame| screen.draw(frame, seen)).expect("it cannot fail").buffer;
+        let buffer = terminal.draw(|frame| screen.draw(frame, view)).expect("it cannot fail").buffer;
         let line = |y| (0..width).map(|x| buffer[(x, y)].symbol()).collect::<String>();
         (0..height).map(|y| line(y).trim_matches([' ', '─']).to_owned()).collect()
     }
@@ -187,9 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn the_chosen_table_scrolls_up_to_its_ends() {
+    fn selected_table_scrolls_within_bounds() {
         let mut screen = Screen::default();
-        let seen = seen();
+        let view = seen();
         for (key, first) in [
             (Key::Rows(1), 1),
             (Key::NextTable, 1),
@@ -202,38 +202,39 @@ mod tests {
             (Key::Rows(1), 1),
         ] {
             screen.press(key);
-            let lines = drawn(&mut screen, &seen, (80, 14));
+            let lines = drawn(&mut screen, &view, (80, 14));
             assert_eq!(lines[4], format!("topics: {first} to {} of 30", first + 4), "{key:?}");
             assert!(lines[6].starts_with(&format!("topics-{first} ")), "{key:?}: {lines:?}");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_shown_above_the_last_figures() {
-        let mut seen = seen();
-        (seen.status.healthy, seen.status.problems) = (false, vec!["n2 is down".into()]);
-        let lines = drawn(&mut Screen::default(), &seen, (80, 24));
+    fn shows_problems_above_latest_tables() {
+        let mut view = seen();
+        view.status.healthy = false;
+        view.status.problems = vec!["n2 is down".into()];
+        let lines = drawn(&mut Screen::default(), &view, (80, 24));
         assert!(lines[0].starts_with("not healthy") && lines[1] == "n2 is down", "{lines:?}");
-        seen.trouble = Some("connection refused".into());
-        let lines = drawn(&mut Screen::default(), &seen, (80, 24));
+        view.trouble = Some("connection refused".into());
+        let lines = drawn(&mut Screen::default(), &view, (80, 24));
         assert!(lines[0].starts_with("no response"), "{lines:?}");
         assert_eq!([&lines[1], &lines[4]], ["retrying: connection refused", "nodes-1  1.0/s"]);
     }
 
     #[test]
     fn control_characters_are_escaped() {
-        let mut seen = seen();
-        seen.status.problems = vec!["a\x1b[2J\u{202e}b".into()];
-        assert_eq!(drawn(&mut Screen::default(), &seen, (80, 24))[1], r"a\u001b[2J\u202eb");
+        let mut view = seen();
+        view.status.problems = vec!["a\x1b[2J\u{202e}b".into()];
+        assert_eq!(drawn(&mut Screen::default(), &view, (80, 24))[1], r"a\u001b[2J\u202eb");
     }
 
     #[test]
-    fn names_are_cut_before_figures_and_no_screen_is_too_small() {
-        let mut seen = seen();
-        seen.tables[0].rows[0][0] = "n".repeat(128);
-        assert_eq!(drawn(&mut Screen::default(), &seen, (20, 14))[3], format!("{}  1.0/s", "n".repeat(13)));
+    fn truncates_names_first_and_draws_at_any_size() {
+        let mut view = seen();
+        view.tables[0].rows[0][0] = "n".repeat(128);
+        assert_eq!(drawn(&mut Screen::default(), &view, (20, 14))[3], format!("{}  1.0/s", "n".repeat(13)));
         for size in [(0, 0), (1, 1), (3, 5), (80, 2)] {
-            assert_eq!(drawn(&mut Screen::default(), &seen, size).len(), usize::from(size.1));
+            assert_eq!(drawn(&mut Screen::default(), &view, size).len(), usize::from(size.1));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Takes the terminal over for `weft top`, and gives it back as it was, however the command ends.
+//! Switches the terminal to full-screen mode for `weft top`, and restores it however the command ends.
 
 use std::io::{self, BufWriter, IsTerminal, Read, Write};
 
@@ -15,36 +15,37 @@ use super::screen::Screen;
 use crate::failure::Failure;
 use crate::signals::Stops;
 
-/// Whether there is a terminal to draw on, and to read keys from.
-pub(super) fn is_there() -> bool {
+/// Returns whether stdin and stdout are a terminal that supports full-screen output.
+pub(super) fn is_there/*=>is_available*/() -> bool {
     let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
     io::stdout().is_terminal() && io::stdin().is_terminal() && !is_dumb
 }
 
-/// Draws what is seen until a key or a signal ends it, or the terminal is gone.
-pub(super) async fn show(mut seen: watch::Receiver<Seen>) -> Result<(), Failure> {
-    let mut stops = Stops::of_dev()?;
+/// Draws each new view until the user quits, a signal arrives or the terminal is closed.
+pub(super) async fn show(mut view: watch::Receiver<Seen>) -> Result<(), Failure> {
+    let mut shutdown = Stops::of_dev()?;
     let mut resized = signal(SignalKind::window_change())?;
-    let _taken = Taken::new()?;
+    let _guard = Taken::new()?;
     let mut terminal = Terminal::new(TermionBackend::new(BufWriter::new(io::stdout())))?;
     let mut screen = Screen::default();
     let mut typed = typed();
     loop {
-        terminal.draw(|frame| screen.draw(frame, &seen.borrow_and_update()))?;
+        terminal.draw(|frame| screen.draw(frame, &view.borrow_and_update()))?;
         tokio::select! {
-            () = stops.next() => return Ok(()),
+            () = shutdown.next() => return Ok(()),
             key = typed.recv() => match key {
                 None | Some(Key::Quit) => return Ok(()),
                 Some(key) => screen.press(key),
             },
-            Ok(()) = seen.changed() => {}
+            Ok(()) = view.changed() => {}
             _ = resized.recv() => {}
         }
     }
 }
 
-/// The keys as they are pressed. A read of stdin cannot be cancelled, so it has a thread, which ends with the process.
-fn typed() -> mpsc::Receiver<Key> {
+/// Returns a channel of key presses. A read of stdin cannot be cancelled, so it runs on a thread that ends with the
+/// process.
+fn typed/*=>key_presses*/() -> mpsc::Receiver<Key> {
     let (pressed, typed) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut bytes = [0; 4096];
@@ -57,24 +58,25 @@ fn typed() -> mpsc::Receiver<Key> {
     typed
 }
 
-/// The terminal is raw and shows its second screen for as long as this lives. It holds the settings of before.
-struct Taken(Termios);
+/// Keeps the terminal in raw mode and on the alternate screen until dropped. Holds the settings to restore.
+struct Taken/*=>RawModeGuard*/(Termios);
 
 impl Taken {
     fn new() -> io::Result<Taken> {
-        let taken = Taken(tcgetattr(io::stdin())?);
-        // A release aborts at a panic, and drops nothing. And the message belongs on the first screen.
-        let before = taken.0.clone();
-        let tell = std::panic::take_hook();
+        let guard = Taken(tcgetattr(io::stdin())?);
+        // Restore the terminal in the panic hook too: release builds abort without running destructors, and the panic
+        // message must appear on the main screen.
+        let before = guard.0.clone();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             give_back(&before);
-            tell(panic);
+            previous_hook(panic);
         }));
-        let mut raw = taken.0.clone();
+        let mut raw = guard.0.clone();
         raw.make_raw();
         tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
         write!(io::stdout(), "{}{}", screen::ToAlternateScreen, clear::All)?;
-        Ok(taken)
+        Ok(guard)
     }
 }
 
@@ -84,8 +86,8 @@ impl Drop for Taken {
     }
 }
 
-fn give_back(before: &Termios) {
-    // If these fail the terminal is gone.
+fn give_back/*=>restore*/(before: &Termios) {
+    // Ignore errors: these fail only if the terminal is gone.
     let _ = write!(io::stdout(), "{}{}", screen::ToMainScreen, cursor::Show);
     let _ = io::stdout().flush();
     let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
