@@ -123,7 +123,7 @@ impl FrameScanner {
     }
 }
 
-/// What the next byte of a header block is.
+/// The parser's position in a header block.
 #[derive(Clone, Copy, Default)]
 enum FieldState {
     #[default]

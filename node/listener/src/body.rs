@@ -15,10 +15,10 @@ use weft_net::http2::{BodySendError, SendBody};
 
 use super::split::SplitMessages;
 
-/// A request's body. What is read of it makes room for more.
-pub(super) struct Received {
+/// The body of an HTTP/2 request. Reading it releases flow control capacity to the client.
+pub(super) struct Received/*=>H2RequestBody*/ {
     stream: RecvStream,
-    /// What is gRPC has messages, and counts those that are refused.
+    /// For a gRPC request: its message checks, and the counter of rejected messages.
     messages: Option<(SplitMessages, Counter)>,
     data_ended: bool,
 }
@@ -28,8 +28,8 @@ impl Received {
         Received { data_ended: stream.is_end_stream(), stream, messages: Some((messages, refused)) }
     }
 
-    /// The body of a request that is no gRPC: any bytes.
-    pub(super) fn of_http(stream: RecvStream) -> Received {
+    /// Wraps a non-gRPC body, which passes unchecked.
+    pub(super) fn of_http/*=>from_http*/(stream: RecvStream) -> Received {
         Received { data_ended: stream.is_end_stream(), stream, messages: None }
     }
 }
@@ -45,16 +45,16 @@ impl http_body::Body for Received {
                 match messages.next_chunk() {
                     Ok(Some(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                     Ok(None) => {}
-                    Err(refusal) => {
+                    Err(status) => {
                         body.data_ended = true;
                         refused.inc();
-                        return Poll::Ready(Some(Err(refusal)));
+                        return Poll::Ready(Some(Err(status)));
                     }
                 }
             }
             match ready!(body.stream.poll_data(cx)) {
                 Some(Ok(data)) => {
-                    // It fails only when the stream is over, and then nobody waits for room.
+                    // This fails only if the stream is closed, and then the capacity is not needed.
                     let _ = body.stream.flow_control().release_capacity(data.len());
                     match &mut body.messages {
                         Some((messages, _)) => messages.push(data),
@@ -65,9 +65,11 @@ impl http_body::Body for Received {
                 Some(Err(error)) => {
                     body.data_ended = true;
                     return match error.reason() {
-                        // The client says that it needs no more of the answer: its request has ended in order.
+                        // `NO_ERROR` means that the client needs no more of the response, which is a normal end of the
+                        // request.
                         Some(h2::Reason::NO_ERROR) => Poll::Ready(None),
-                        // tonic would take CANCELLED for the end of the request, and a crashed consumer for one that left.
+                        // tonic would treat CANCELLED as a normal end of the request, so a crashed consumer would seem
+                        // to have left.
                         Some(h2::Reason::CANCEL) => {
                             Poll::Ready(Some(Err(Status::aborted("the client cancelled the request"))))
                         }
@@ -94,16 +96,16 @@ impl http_body::Body for Received {
     }
 }
 
-/// Sends an answer as fast as the client takes it.
+/// Sends a response under the client's flow control.
 ///
 /// # Errors
-/// `Gone` when the client has reset the stream or left, `Stalled` when it made no room for `timeout`.
+/// Returns `Gone` if the client resets the stream or disconnects, and `Stalled` if it grants no window for `timeout`.
 pub(super) async fn send(
-    answer: Response<impl http_body::Body<Data = Bytes>>,
+    response: Response<impl http_body::Body<Data = Bytes>>,
     respond: &mut SendResponse<Bytes>,
     timeout: Duration,
 ) -> Result<(), BodySendError> {
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let waiver = head.extensions.get::<weft_api::WriteTimeoutWaiver>().cloned();
     let end = body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), end)?;
@@ -130,7 +132,7 @@ pub(super) async fn send(
                     Err(_) => continue,
                 },
             },
-            // gRPC has its failures in trailers; a body that fails without them has no status to tell.
+            // gRPC reports failures in trailers. A body that fails instead has no status to send, so reset the stream.
             Some(Err(_)) => {
                 out.reset(h2::Reason::INTERNAL_ERROR);
                 return Ok(());

@@ -6,32 +6,33 @@ use weft_net::http2::GATHERED_BYTES_MAX;
 
 use super::ApiConfig;
 
-/// What a connection costs beside its window: buffers of the codec, HPACK tables, its task; and what it gathers to send.
+/// A connection's fixed memory cost, apart from its window: codec buffers, HPACK tables, its task and its write buffer.
 const CONNECTION_BYTES: u32 = (32 << 10) + GATHERED_BYTES_MAX as u32;
-/// The smallest window: the one that every HTTP/2 connection begins with (RFC 9113 §6.9.2), in round numbers.
+/// The minimum window: the initial window of every HTTP/2 connection (RFC 9113 §6.9.2), rounded up.
 pub(super) const WINDOW_BYTES_MIN: u32 = 64 << 10;
-/// The window of a new connection while there is room.
+/// The window of a new connection while more than half of the budget is free.
 const WINDOW_BYTES_START: u32 = 1 << 20;
 /// The largest window (RFC 9113 §6.9.1).
-const WINDOW_BYTES_MOST: u32 = u32::MAX >> 1;
-/// What a request costs beside its headers and its send buffer: its task and the stream's state.
+const WINDOW_BYTES_MOST/*=>WINDOW_BYTES_MAX*/: u32 = u32::MAX >> 1;
+/// A request's fixed memory cost, apart from its headers and send buffer: its task and its stream's state.
 const REQUEST_BYTES: u64 = 4 << 10;
 
-/// A connection's share: what it costs, and the window that it may grant its client.
-pub(super) struct Share {
+/// A connection's memory reservation, which covers its fixed cost and its flow control window.
+pub(super) struct Share/*=>ConnectionBudget*/ {
     grant: MemoryGrant,
     window: u32,
     window_max: u32,
 }
 
-/// What a request costs while it is served: its headers, what may wait in its send buffer, and its state.
-pub(super) fn request(budget: &MemoryBudget, headers_bytes: usize, config: &ApiConfig) -> Option<MemoryGrant> {
+/// Reserves the memory for one request: its headers, its send buffer and its state. Returns `None` if the budget is
+/// exhausted.
+pub(super) fn request/*=>reserve_request*/(budget: &MemoryBudget, headers_bytes: usize, config: &ApiConfig) -> Option<MemoryGrant> {
     budget.take(REQUEST_BYTES + headers_bytes as u64 + config.send_buffer_max.as_u64())
 }
 
 impl Share {
-    /// The share of a new connection: with a small window when less than half of the budget is left, none when all is
-    /// gone.
+    /// Reserves memory for a new connection. The window is small unless more than half of the budget is free. Returns
+    /// `None` if the budget is exhausted.
     pub(super) fn new(budget: &MemoryBudget, config: &ApiConfig) -> Option<Share> {
         let window_max = bytes(config.connection_window);
         let start = if budget.left() > budget.bytes_max() / 2 { WINDOW_BYTES_START } else { WINDOW_BYTES_MIN };
@@ -40,43 +41,47 @@ impl Share {
         Some(Share { grant, window, window_max })
     }
 
-    /// What is left of it for a connection without HTTP/2, which has no windows.
+    /// Releases the window's memory, for an HTTP/1.1 connection.
     pub(super) fn without_window(mut self) -> MemoryGrant {
-        // It is less than before.
+        // Shrinking cannot fail.
         self.grant.resize(u64::from(CONNECTION_BYTES));
         self.grant
     }
 
-    /// Bytes that the client may send on this connection before they are read.
+    /// Returns the connection's flow control window.
     pub(super) fn window(&self) -> u32 {
         self.window
     }
 
-    /// Bytes that the client may send on one stream: half of the connection's window, so that one whose call does not read
-    /// holds up no other. What is more than `api.connection_window` is there for what nobody reads: the more of that, the
-    /// less each stream gets.
+    /// Returns the window of each stream: at most half of the connection's, so that one unread stream cannot block the
+    /// others.
+    ///
+    /// A connection window above `api.connection_window` means that many streams are unread, so the stream window then
+    /// shrinks in proportion.
     pub(super) fn stream_window(&self, config: &ApiConfig) -> u32 {
         let shrunk = u64::from(self.window_max) * u64::from(self.window_max) / u64::from(self.window) / 2;
         let window = u64::from(self.window / 2).min(shrunk).max(u64::from(WINDOW_BYTES_MIN));
         u32::try_from(window).unwrap_or(u32::MAX).min(bytes(config.stream_window))
     }
 
-    /// Whether a larger window is allowed for the sake of speed.
+    /// Whether the window is still below `api.connection_window`.
     pub(super) fn can_grow(&self) -> bool {
         self.window < self.window_max
     }
 
-    /// Whether it is larger than speed needs: much of it was not read.
+    /// Whether unread data has pushed the window above `api.connection_window`.
     pub(super) fn is_wide(&self) -> bool {
         self.window > self.window_max
     }
 
-    /// Doubles the window for the sake of speed, if that leaves a quarter of the budget to others.
+    /// Doubles the window for throughput, up to `api.connection_window`. Fails unless a quarter of the budget stays
+    /// free.
     pub(super) fn grow(&mut self) -> bool {
         self.grow_to(self.window.saturating_mul(2).min(self.window_max))
     }
 
-    /// Doubles the window because what nobody reads has taken most of it, if that leaves a quarter of the budget to others.
+    /// Doubles the window because unread data fills most of it, even beyond `api.connection_window`. Fails unless a
+    /// quarter of the budget stays free.
     pub(super) fn widen(&mut self) -> bool {
         self.grow_to(self.window.saturating_mul(2).min(WINDOW_BYTES_MOST))
     }
@@ -91,7 +96,7 @@ impl Share {
     }
 }
 
-/// A size as HTTP/2 counts windows: at most 2^31 - 1.
+/// Converts a size to an HTTP/2 window size, capped at 2^31 - 1.
 pub(super) fn bytes(size: ByteSize) -> u32 {
     u32::try_from(size.as_u64()).unwrap_or(u32::MAX).min(WINDOW_BYTES_MOST)
 }
@@ -103,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn windows_shrink_as_the_budget_does_and_all_comes_back() {
+    fn windows_shrink_with_budget_and_memory_is_released() {
         let config = ApiConfig { memory_max: ByteSize::mib(8), ..ApiConfig::default() };
         let budget = MemoryBudget::new(config.memory_max.as_u64(), Gauge::default());
         let mut shares: Vec<Share> = std::iter::from_fn(|| Share::new(&budget, &config)).collect();
@@ -124,10 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_reads_widens_the_window_and_narrows_the_streams() {
+    fn unread_data_widens_connection_window_and_narrows_streams() {
         let config = ApiConfig::default();
         let budget = MemoryBudget::new(config.memory_max.as_u64(), Gauge::default());
-        let mut share = Share::new(&budget, &config).expect("there is room");
+        let mut share = Share::new(&budget, &config).expect("the budget is free");
         let mut seen = Vec::new();
         loop {
             seen.push((share.window() >> 20, share.stream_window(&config) >> 10));
@@ -135,7 +140,7 @@ mod tests {
                 break;
             }
         }
-        // MiB of the connection, KiB of each stream.
+        // Pairs of the connection window in MiB and the stream window in KiB.
         let wide = [(16, 2_048), (32, 1_024), (64, 512), (128, 256), (256, 128), (512, 64)];
         assert_eq!(seen, [&[(1, 512), (2, 1_024), (4, 2_048), (8, 4_096)][..], &wide].concat());
         assert!(share.is_wide() && !share.can_grow() && !share.grow());

@@ -24,7 +24,7 @@ use super::body::{self, Received};
 use super::message_limits::Messages;
 use super::split::{SUBSCRIBE_PATH, SplitMessages};
 
-/// The services that this port serves itself.
+/// The services that the node itself implements.
 const SERVICES: &[&str] = &[
     "weft.v1.Events",
     "weft.v1.Topics",
@@ -44,11 +44,11 @@ const SERVICES: &[&str] = &[
 ];
 /// The path of publish streams.
 pub(super) const PUBLISH_STREAM: &str = "/weft.v1.Events/PublishStream";
-/// Weft's own package, with the dot after it: nobody else's services are in it.
+/// The prefix of Weft's own package, which users' services cannot use.
 const OWN_PACKAGE: &str = "weft.v1.";
 
 /// Whether a path (`/package.Service/Method`) belongs to Weft's own API.
-pub fn is_own(path: &str) -> bool {
+pub fn is_own/*=>is_builtin_path*/(path: &str) -> bool {
     let service = path.strip_prefix('/').and_then(|path| path.split_once('/')).map_or("", |(service, _)| service);
     service.starts_with(OWN_PACKAGE) || is_service(service)
 }
@@ -67,7 +67,7 @@ pub fn is_service(name: &str) -> bool {
     SERVICES.contains(&name)
 }
 
-/// Serves one request until its answer is out, its client has gone or its deadline is over.
+/// Serves one request, until its response is sent, its client disconnects or its deadline passes.
 pub(super) async fn serve(
     listener: Arc<Inner>,
     request: Request<RecvStream>,
@@ -84,29 +84,29 @@ pub(super) async fn serve(
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(remote);
     let mut routes = listener.routes.clone();
-    let answering = async {
-        let answer = {
-            let mut answer = pin!(routes.call(request));
-            std::future::poll_fn(|cx| match answer.as_mut().poll(cx) {
-                Poll::Ready(Ok(answer)) => Poll::Ready(Some(answer)),
-                // A client that has gone ends the work for it.
+    let responding = async {
+        let response = {
+            let mut response = pin!(routes.call(request));
+            std::future::poll_fn(|cx| match response.as_mut().poll(cx) {
+                Poll::Ready(Ok(response)) => Poll::Ready(Some(response)),
+                // Cancel the request if the client resets the stream.
                 Poll::Pending => respond.poll_reset(cx).map(|_| None),
             })
             .await
         };
-        match answer {
-            Some(answer) => {
-                body::send(explained(answer, &path), &mut respond, listener.config.stream_write_timeout).await
+        match response {
+            Some(response) => {
+                body::send(explained(response, &path), &mut respond, listener.config.stream_write_timeout).await
             }
             None => Ok(()),
         }
     };
     let outcome = match timeout {
-        None => answering.await,
-        Some(timeout) => match tokio::time::timeout(timeout, answering).await {
+        None => responding.await,
+        Some(timeout) => match tokio::time::timeout(timeout, responding).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                // If something has been said already, the stream is reset.
+                // If the response headers have already been sent, the stream can only be reset.
                 if respond.send_response(late().into_http::<()>(), true).is_err() {
                     respond.send_reset(h2::Reason::CANCEL);
                 }
@@ -124,21 +124,21 @@ pub(super) async fn serve(
 }
 
 /// The status of a request whose deadline has passed.
-pub fn late() -> Status {
+pub fn late/*=>deadline_exceeded*/() -> Status {
     weft_api::status(weft_api::error(ErrorCode::Deadline, "the request's deadline (grpc-timeout) was exceeded"))
 }
 
 /// Improves two of tonic's errors: names the path of an unknown method, and reports an undecodable request as a client error.
-pub fn explained(mut answer: Response<Body>, path: &str) -> Response<Body> {
-    /// What prost says of such a request.
+pub fn explained/*=>clarify_error*/(mut response: Response<Body>, path: &str) -> Response<Body> {
+    /// The prefix of prost's decode errors.
     const UNREADABLE: &str = "failed to decode Protobuf message: ";
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     if !headers.contains_key("grpc-status") {
-        return answer;
+        return response;
     }
-    let Some(status) = Status::from_header_map(headers) else { return answer };
+    let Some(status) = Status::from_header_map(headers) else { return response };
     let path = names::shown(path);
-    let said = match (status.code(), status.message().strip_prefix(UNREADABLE)) {
+    let clarified = match (status.code(), status.message().strip_prefix(UNREADABLE)) {
         (Code::Unimplemented, None) if status.message().is_empty() => {
             Status::unimplemented(format!("this node's API has no method {path}"))
         }
@@ -146,11 +146,11 @@ pub fn explained(mut answer: Response<Body>, path: &str) -> Response<Body> {
             let message = format!("the request is not a valid message for {path}: {reason}");
             weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message))
         }
-        _ => return answer,
+        _ => return response,
     };
-    // Refused only for a message that is no header's value, and it is percent-encoded.
-    let _ = said.add_header(headers);
-    answer
+    // This fails only if the message is not a valid header value, which percent-encoding rules out.
+    let _ = clarified.add_header(headers);
+    response
 }
 
 #[cfg(test)]
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_paths_are_told_from_calls() {
+    fn distinguishes_builtin_paths_from_proxied_ones() {
         let own = [
             "/weft.v1.Events/Publish",
             "/grpc.reflection.v1alpha.ServerReflection/X",

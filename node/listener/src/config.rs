@@ -115,9 +115,9 @@ impl ApiConfig {
                 || authority
                     .is_some_and(|it| !it.is_empty() && it.bytes().all(|at| at.is_ascii_graphic() && at != b'/'))
         };
-        if let Some(wrong) = self.cors_origins.iter().find(|origin| !is_origin(origin)) {
+        if let Some(invalid) = self.cors_origins.iter().find(|origin| !is_origin(origin)) {
             return Err(format!(
-                "api.cors_origins has `{wrong}`, but each entry must be * or an origin such as https://shop.example"
+                "api.cors_origins has `{invalid}`, but each entry must be * or an origin such as https://shop.example"
             ));
         }
         for (key, value) in [

@@ -25,15 +25,15 @@ use super::sniff::PREFACE;
 use super::stream_windows::StreamWindows;
 use super::{ApiConfig, Inner, request};
 
-/// How long a connection that is to end at once may take to say so to its client.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// The time allowed for sending the final GOAWAY when a connection is closed abruptly.
+const FAREWELL/*=>GOAWAY_TIMEOUT*/: Duration = Duration::from_secs(1);
 
 /// The time that a client usually needs to acknowledge new settings.
 const SETTINGS_ACK_DELAY: Duration = Duration::from_millis(100);
 
 type Accepted = Option<Result<(Request<RecvStream>, SendResponse<Bytes>), h2::Error>>;
 
-/// Serves a connection whose client has sent its preface, until either side ends it.
+/// Serves a connection whose client has sent its preface, until either side closes it.
 pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
     let Client { io, peer, first, .. } = client;
     let remote = peer.remote;
@@ -50,18 +50,20 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let requests = Bundle::default();
     let served = Served::new(listener, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
     requests.beside(pin!(Stage::Door.of(served)), &listener.tasks).await;
-    // The last answers are on their way.
+    // Close gracefully, so that the client can still read the last responses.
     hang_up(&mut outbox).await;
 }
 
-/// What is larger than so many times the limit on headers h2 answers by itself, with the bare HTTP status 431; up to
-/// there the client is told in gRPC. It is not more, since headers take memory before they are counted.
-const HEADERS_SEEN: u32 = 4;
+/// h2's own header limit, as a multiple of `api.header_bytes_max`.
+///
+/// Above it, h2 responds with a bare HTTP 431. Below it, the listener can return a descriptive gRPC error. The factor
+/// is small because headers take memory before they are charged to the budget.
+const HEADERS_SEEN/*=>H2_HEADER_LIMIT_FACTOR*/: u32 = 4;
 
 fn builder(config: &ApiConfig, share: &Share) -> server::Builder {
     let mut builder = server::Builder::new();
     builder
-        // WebSockets come so: RFC 8441.
+        // Required for WebSockets over HTTP/2 (RFC 8441).
         .enable_connect_protocol()
         .initial_window_size(share.stream_window(config))
         .initial_connection_window_size(share.window())
@@ -85,11 +87,12 @@ fn limits(config: &ApiConfig) -> Limits {
     }
 }
 
-/// With fewer requests open at this node a connection does at once what it is woken for.
+/// With at least this many requests in flight on the node, a woken connection yields once, so that more work is batched
+/// into one write.
 const GATHERED_REQUESTS_MIN: u32 = 4;
 
-/// A connection that is served.
-struct Served<'a> {
+/// The state of one HTTP/2 connection.
+struct Served/*=>Http2Connection*/<'a> {
     listener: &'a Arc<Inner>,
     connection: server::Connection<MeteredIo, Bytes>,
     ping_pong: PingPong,
@@ -98,27 +101,28 @@ struct Served<'a> {
     share: Share,
     health: ConnectionHealth,
     turn: YieldOnce,
-    look: Interval,
-    /// Streams reset by the client that the health knows of.
+    look/*=>check_timer*/: Interval,
+    /// The number of the client's stream resets that have been reported to `health`.
     resets: u64,
-    /// The client is told that no more requests are taken.
+    /// Whether a graceful shutdown has started, so that no new requests are accepted.
     leaving: bool,
-    /// The window of streams is to follow the connection's, once the client has confirmed the last change.
+    /// Whether a new stream window has yet to be sent. That must wait until the client acknowledges the previous
+    /// settings.
     window_due: bool,
-    /// The budget had nothing for a wider window: it is asked again with the next look.
-    short: bool,
+    /// Whether widening the window failed for lack of memory. It is retried after the next periodic check.
+    short/*=>is_out_of_memory*/: bool,
     windows: StreamWindows,
     peer: Peer,
 }
 
-/// What a connection's task does next.
+/// The next action of a connection's task.
 #[expect(clippy::large_enum_variant, reason = "it is moved once, and a box would cost an allocation per request")]
 enum Step {
     Accepted(Accepted),
-    /// Counters have passed a mark.
-    Marked,
-    Look,
-    Leave,
+    /// The connection's counters show new resets, or that its window may need to grow.
+    Marked/*=>CountersChanged*/,
+    Look/*=>Check*/,
+    Leave/*=>Shutdown*/,
 }
 
 impl<'a> Served<'a> {
@@ -203,7 +207,7 @@ impl<'a> Served<'a> {
     }
 
     fn poll_now(&mut self, cx: &mut Context<'_>, stopped: Pin<&mut impl Future<Output = ()>>) -> Poll<Step> {
-        // This moves everything on the connection, so the counters are looked at after it.
+        // `poll_accept` drives all I/O on the connection, so the counters are checked after it.
         self.outbox.gather();
         let accepted = self.connection.poll_accept(cx);
         self.outbox.send(cx);
@@ -224,14 +228,14 @@ impl<'a> Served<'a> {
         Poll::Pending
     }
 
-    /// Tells the client to send nothing new here. What is open goes on.
-    fn leave(&mut self) {
+    /// Sends a GOAWAY. Requests in flight continue.
+    fn leave/*=>start_shutdown*/(&mut self) {
         self.leaving = true;
         self.connection.graceful_shutdown();
     }
 
-    fn look(&mut self) -> Verdict {
-        // A pong is taken, so that the next ping may go out.
+    fn look/*=>check_health*/(&mut self) -> Verdict {
+        // Consume any pong, because h2 allows only one outstanding ping.
         let _ = std::future::poll_fn(|cx| self.ping_pong.poll_pong(cx)).now_or_never();
         let seen = Seen {
             read_bytes: self.stats.read_bytes(),
@@ -246,14 +250,15 @@ impl<'a> Served<'a> {
         }
         self.short = false;
         let verdict = self.health.look(Instant::now().into_std(), seen);
-        // A wide window is given back with its connection: what the client was granted cannot be taken from it.
+        // A granted window cannot be taken back, so an idle connection with a widened window is closed to free its
+        // memory.
         let is_done = verdict == Verdict::Well && !seen.streams && self.share.is_wide();
         if is_done { Verdict::Idle } else { verdict }
     }
 
-    /// Whether what nobody reads has taken so much of the connection's window that it may soon stop all streams.
+    /// Whether unread data fills so much of the connection's window that all streams may soon be blocked.
     fn is_full(&self) -> bool {
-        // What goes out says how much room there is: as long as it is held up, that is not known.
+        // The free window is derived from the updates that were written, so it is unknown while writes are blocked.
         !self.short && !self.stats.is_blocked() && self.stats.may_come_bytes() < i64::from(self.share.window() / 4)
     }
 
@@ -266,7 +271,7 @@ impl<'a> Served<'a> {
         self.health.is_flooded(Instant::now().into_std(), resets)
     }
 
-    /// A wider window, if streams that nobody reads leave too little of it to the others and the budget has one.
+    /// Widens the window if unread streams leave too little of it for the others, and the budget allows it.
     fn widen(&mut self) {
         if !self.is_full() {
             return;
@@ -285,7 +290,7 @@ impl<'a> Served<'a> {
         self.follow_window();
     }
 
-    /// A larger window, if the connection needs one for speed and the budget has it.
+    /// Grows the window if it limits throughput, and the budget allows it.
     fn grow(&mut self) {
         let read = self.stats.read_bytes();
         let window = self.share.window();
@@ -299,8 +304,8 @@ impl<'a> Served<'a> {
         }
     }
 
-    /// Sends the streams' new window, unless one is under way: then it follows with the next look.
-    fn follow_window(&mut self) {
+    /// Sends the streams' new window. If earlier settings are still unacknowledged, the next periodic check retries.
+    fn follow_window/*=>sync_stream_window*/(&mut self) {
         if self.window_due {
             let window = self.share.stream_window(&self.listener.config);
             self.window_due = self.connection.set_initial_window_size(window).is_err();
@@ -311,16 +316,16 @@ impl<'a> Served<'a> {
         }
     }
 
-    /// Ends it now, telling the client to behave, if it listens.
-    async fn end(mut self, why: Ending) {
-        tracing::debug!(remote = %self.peer.remote, ?why, "closing a client connection");
-        self.listener.metrics.ended(why);
+    /// Closes the connection immediately, with a best-effort `ENHANCE_YOUR_CALM`.
+    async fn end/*=>abort*/(mut self, reason: Ending) {
+        tracing::debug!(remote = %self.peer.remote, ?reason, "closing a client connection");
+        self.listener.metrics.ended(reason);
         self.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
-        let said = std::future::poll_fn(|cx| self.connection.poll_closed(cx));
-        let _ = tokio::time::timeout(FAREWELL, said).await;
+        let closed = std::future::poll_fn(|cx| self.connection.poll_closed(cx));
+        let _ = tokio::time::timeout(FAREWELL, closed).await;
     }
 
-    fn broken(&self, error: &h2::Error) {
+    fn broken/*=>record_error*/(&self, error: &h2::Error) {
         if error.is_library() {
             self.listener.metrics.ended(Ending::Protocol);
         }

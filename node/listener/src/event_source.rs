@@ -22,7 +22,7 @@ const RETRY_HEADERS: [(HeaderName, &str); 3] =
 const HEAD_BYTES_MAX: usize = 4 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Whether a request asks for server-sent events.
+/// Whether a request accepts server-sent events.
 pub(super) fn accepts_stream(headers: &HeaderMap) -> bool {
     let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
     accept.is_some_and(|accept| accept.to_ascii_lowercase().contains(EVENT_STREAM))
@@ -39,7 +39,8 @@ pub(super) fn rejection<B>(request: &Request<B>, problem: Problem) -> Response {
     problem.into_response()
 }
 
-/// The response for a rejected HTTP/1.1 connection, if it asks for one of Weft's streams. `first` has been read from it already.
+/// The response for a rejected HTTP/1.1 connection, if it requests one of Weft's streams. `first` has already been read
+/// from it.
 pub(super) async fn raw_retry(first: &[u8], io: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     let start = format!("GET {STREAM_PATH_PREFIX}");
     if !first.iter().zip(start.as_bytes()).all(|(read, expected)| read == expected) {

@@ -9,45 +9,48 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use weft_cluster::registry::names;
 use weft_proto::v1::ErrorCode;
 
-/// Whether a request is one of gRPC, or is refused as one: by its content type, or by a path as only gRPC has them,
-/// unless an HTTP service `takes` it. A tunnel nobody has here.
-pub(super) fn is_for_grpc<T>(request: &Request<T>, takes: impl FnOnce(&Request<T>) -> bool) -> bool {
+/// Whether a request goes to the gRPC handling, which serves or rejects it.
+///
+/// That is the case for a gRPC content type, for a gRPC-like path unless `matches_http_service` claims it, and for
+/// CONNECT, which is always rejected.
+pub(super) fn is_for_grpc<T>(request: &Request<T>, matches_http_service: impl FnOnce(&Request<T>) -> bool) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     request.method() == Method::CONNECT
         || is_grpc(content_type)
-        || is_grpc_path(request.uri().path()) && !is_grpc_web(content_type) && !takes(request)
+        || is_grpc_path(request.uri().path()) && !is_grpc_web(content_type) && !matches_http_service(request)
 }
 
-/// `/package.Service/Method`. A service without a package is known by the content type alone.
+/// Whether `path` has the form `/package.Service/Method`. A service without a package is recognized only by its content
+/// type.
 fn is_grpc_path(path: &str) -> bool {
     let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
     parts.is_some_and(|(service, method)| service.contains('.') && !method.is_empty() && !method.contains('/'))
 }
 
-/// gRPC for browsers is HTTP that is translated.
+/// Whether this is gRPC-Web, which the HTTP frontend serves.
 fn is_grpc_web(content_type: &[u8]) -> bool {
     const GRPC_WEB: &[u8] = b"application/grpc-web";
     content_type.get(..GRPC_WEB.len()).is_some_and(|start| start.eq_ignore_ascii_case(GRPC_WEB))
 }
 
-/// What the content type of every gRPC request begins with.
+/// The prefix of a gRPC request's content type.
 const GRPC: &[u8] = b"application/grpc";
 
-/// The answer to a request that no gRPC server serves; none if it may be one. Its text and its gRPC status say the same.
-pub(super) fn refusal<T>(request: &Request<T>) -> Option<Response<Bytes>> {
+/// Returns the error response if `request` is not valid gRPC. The body and the gRPC status contain the same message.
+pub(super) fn refusal/*=>rejection*/<T>(request: &Request<T>) -> Option<Response<Bytes>> {
     let (code, message) = wrong(request)?;
     let text = if request.method() == Method::HEAD { Bytes::new() } else { format!("{message}\n").into() };
-    let mut refusal =
+    let mut response =
         weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message)).into_http::<()>().map(|()| text);
-    *refusal.status_mut() = code;
-    refusal.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     if code == StatusCode::METHOD_NOT_ALLOWED {
-        refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
     }
-    Some(refusal)
+    Some(response)
 }
 
-fn wrong<T>(request: &Request<T>) -> Option<(StatusCode, String)> {
+fn wrong/*=>find_violation*/<T>(request: &Request<T>) -> Option<(StatusCode, String)> {
     let method = request.method();
     if method == Method::CONNECT {
         return Some((
@@ -71,7 +74,7 @@ fn wrong<T>(request: &Request<T>) -> Option<(StatusCode, String)> {
     Some((StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
 }
 
-/// "application/grpc", alone, with the form of its messages ("+proto") or with parameters (";").
+/// Whether this is `application/grpc`, optionally with a message format (`+proto`) or parameters.
 fn is_grpc(content_type: &[u8]) -> bool {
     let rest = content_type.get(GRPC.len()..).filter(|_| content_type[..GRPC.len()].eq_ignore_ascii_case(GRPC));
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';' | b' ')))

@@ -12,12 +12,12 @@ use weft_tls::ServerTls;
 
 use super::sniff::{First, Protocol, sniff};
 
-/// A client that has begun to speak.
-pub(super) struct Client {
+/// A client connection whose protocol has been detected.
+pub(super) struct Client/*=>DetectedConnection*/ {
     pub(super) io: Box<dyn Io>,
     pub(super) peer: Peer,
     pub(super) protocol: Protocol,
-    /// What has been read to know that.
+    /// The bytes that detection has consumed.
     pub(super) first: First,
 }
 
@@ -25,32 +25,33 @@ pub(super) struct Client {
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) remote: SocketAddr,
-    /// It speaks within TLS.
+    /// Whether the connection uses TLS.
     pub(super) is_encrypted: bool,
-    /// The name in the certificate that it has shown.
+    /// The name in the client's certificate, if it presented one.
     pub(super) certified: Option<Arc<str>>,
-    /// What its requests know of the connection.
+    /// The connection's handle, which is attached to the caller of each request.
     pub(super) via: Via,
 }
 
 impl Peer {
-    /// That of the addresses which its requests are for.
+    /// Returns the URI scheme of this connection's requests.
     pub(super) fn scheme(&self) -> Scheme {
         if self.is_encrypted { Scheme::HTTPS } else { Scheme::HTTP }
     }
 }
 
-/// Why no client has begun to speak.
+/// A failure before the client's protocol was detected.
 #[derive(Debug)]
-pub(super) enum Silence {
+pub(super) enum Silence/*=>HandshakeError*/ {
     /// The client disconnected.
     Gone(io::Error),
     /// The TLS handshake failed.
     Tls(io::Error),
 }
 
-/// Waits until it is clear what a client speaks, within TLS if it begins with that and the port has it.
-pub(super) async fn greet(connection: Connection, tls: Option<&ServerTls>) -> Result<Client, Silence> {
+/// Detects the client's protocol. If the client starts with TLS and the port supports it, completes the handshake
+/// first.
+pub(super) async fn greet/*=>detect_protocol*/(connection: Connection, tls: Option<&ServerTls>) -> Result<Client, Silence> {
     let Connection { mut io, remote } = connection;
     let (protocol, first) = sniff(&mut io).await.map_err(Silence::Gone)?;
     let (Protocol::Tls, Some(tls)) = (protocol, tls) else {

@@ -39,10 +39,10 @@ use super::{ApiConfig, Inner};
 
 /// The smallest buffer that hyper reads into.
 const BUFFER_BYTES_MIN: usize = 8 << 10;
-/// What a client is told whose request does not come to its end.
-const LATE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+/// The response to a request whose headers time out.
+const LATE/*=>TIMEOUT_RESPONSE*/: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
-/// Serves a connection until either side ends it; one that was upgraded, until its handler has done so.
+/// Serves a connection until either side closes it. After an upgrade, waits until the handler drops it.
 pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
     let Client { io, peer, first, .. } = client;
     let remote = peer.remote;
@@ -53,31 +53,31 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let mut outbox = wire.outbox();
     let header_bytes_max = usize::try_from(listener.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let buffer_bytes_max = header_bytes_max.max(BUFFER_BYTES_MIN);
-    let talk = Arc::new(Talk::new(buffer_bytes_max));
-    let served = listener.clone();
-    let talked = talk.clone();
+    let state = Arc::new(Talk::new(buffer_bytes_max));
+    let shared_listener = listener.clone();
+    let shared_state = state.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         // Must happen before hyper reads again, so it cannot wait for the future's first poll.
-        let changes = talked.normalizer.lock().head_parsed(http_body::Body::size_hint(request.body()).exact());
-        let listener = served.clone();
-        let talk = talked.clone();
+        let changes = shared_state.normalizer.lock().head_parsed(http_body::Body::size_hint(request.body()).exact());
+        let listener = shared_listener.clone();
+        let state = shared_state.clone();
         let peer = peer.clone();
-        async move { Ok::<_, Infallible>(talk.answer(&listener, request, changes, peer).await) }
+        async move { Ok::<_, Infallible>(state.answer(&listener, request, changes, peer).await) }
     });
-    let io = ClientIo::new(wire, talk.clone(), listener.config.idle_timeout);
+    let io = ClientIo::new(wire, state.clone(), listener.config.idle_timeout);
     let serving = http1::Builder::new()
-        // Its time would run between requests, too: `Watch` tells the two apart.
+        // hyper's timeout would also run between requests. `TimeoutTracker` distinguishes the two.
         .header_read_timeout(None)
         .max_buf_size(buffer_bytes_max)
         .max_headers(http_requests::headers_max(&listener.config))
         // `ClientIo` detects clients that have left.
         .half_close(true)
-        .serve_connection(TokioIo::new(Explained::new(io, talk.clone())), service)
+        .serve_connection(TokioIo::new(Explained::new(io, state.clone())), service)
         .with_upgrades();
     let mut serving = Box::pin(serving);
     let mut watch = Watch::new(&listener.config, Instant::now());
-    let mut looks = interval(watch.period());
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut checks = interval(watch.period());
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut leaving = false;
     let mut stopped = pin!(stop.cancelled());
     // hyper passes bodies and proxied requests through channels that have both ends in this task. Outside a subtask, every message
@@ -98,9 +98,9 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
                 leaving = true;
                 serving.as_mut().graceful_shutdown();
             }
-            _ = looks.tick() => {
-                let seen = talk.seen(stats.read_bytes(), stats.written_bytes(), stats.is_blocked());
-                match watch.look(Instant::now(), seen) {
+            _ = checks.tick() => {
+                let snapshot = state.seen(stats.read_bytes(), stats.written_bytes(), stats.is_blocked());
+                match watch.look(Instant::now(), snapshot) {
                     Verdict::Well => {}
                     Verdict::Idle => {
                         listener.metrics.ended(Ending::Idle);
@@ -117,12 +117,12 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     match verdict {
         Verdict::Late => {
             listener.metrics.refused(super::Refusal::Handshake);
-            // Who does not take so little has gone.
+            // A client that cannot accept so few bytes is unreachable.
             let _ = tokio::time::timeout(Duration::from_secs(1), outbox.write_all(LATE)).await;
         }
         Verdict::Stalled => return listener.metrics.ended(Ending::Stalled),
-        // Somebody else has it now.
-        _ if talk.upgraded.load(Ordering::Relaxed) => dropped.cancelled().await,
+        // The upgrade's handler owns the connection.
+        _ if state.upgraded.load(Ordering::Relaxed) => dropped.cancelled().await,
         _ => {}
     }
     hang_up(&mut outbox).await;
@@ -140,7 +140,7 @@ pub(super) enum RequestPhase {
 }
 
 /// The state that a connection's requests share with its socket.
-pub(super) struct Talk {
+pub(super) struct Talk/*=>Http1State*/ {
     pub(super) normalizer: Mutex<RequestNormalizer>,
     /// The interim responses to the current request, until its final response is ready.
     interim: Mutex<Option<InterimResponses>>,
@@ -148,12 +148,12 @@ pub(super) struct Talk {
     interim_sent: AtomicWaker,
     /// The current request's body has been read to its end.
     body_ended: AtomicBool,
-    /// Requests whose answers are not out.
+    /// The number of requests whose responses have not been fully sent.
     open: AtomicU32,
-    /// Requests so far.
+    /// The total number of requests received.
     requests: AtomicU64,
     upgraded: AtomicBool,
-    /// Nobody has read the last request to its end.
+    /// Whether the last request's body was dropped before its end.
     unread: AtomicBool,
 }
 
@@ -171,7 +171,7 @@ impl Talk {
         }
     }
 
-    async fn answer(
+    async fn answer/*=>handle_request*/(
         self: Arc<Self>,
         listener: &Arc<Inner>,
         mut request: Request<Incoming>,
@@ -195,15 +195,15 @@ impl Talk {
         }
 
         let request = request.map(|body| RequestBody { body, talk: self.clone() });
-        // A request may say its length and be in chunks: what a proxy takes for its end is another place then than what is
-        // taken for it here, and what comes behind is not read as a request (RFC 9112 §6.1).
+        // With both Content-Length and chunked encoding, a proxy in front may disagree about where the body ends
+        // (request smuggling). The connection is therefore closed after any chunked request (RFC 9112 §6.1).
         let encoding = request.headers().get(TRANSFER_ENCODING).cloned();
         let is_known = encoding.as_ref().is_none_or(|encoding| encoding.as_bytes().eq_ignore_ascii_case(b"chunked"));
         let admitted = if is_known { http_requests::admit(listener, &request) } else { Err(unknown_encoding()) };
         let (mut response, open) = match admitted {
             Ok(open) => (http_requests::answer(listener, request, &peer).await, Some(open)),
-            Err(refusal) => {
-                let response = super::event_source::rejection(&request, refusal);
+            Err(problem) => {
+                let response = super::event_source::rejection(&request, problem);
                 drop(request);
                 (response, None)
             }
@@ -258,18 +258,19 @@ impl Talk {
         normalizer.is_empty() && (normalizer.is_between_requests() || self.body_ended.load(Ordering::Relaxed))
     }
 
-    /// Requests so far.
+    /// Returns the total number of requests received.
     pub(super) fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// The same if no answer is open, nor ever will be: another protocol has none.
+    /// Returns the total number of requests if all have been answered. Returns `None` while one is open, and after an
+    /// upgrade.
     pub(super) fn answered(&self) -> Option<u64> {
         let is_answered = self.open.load(Ordering::Relaxed) == 0 && !self.upgraded.load(Ordering::Relaxed);
         is_answered.then(|| self.requests())
     }
 
-    fn seen(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> ConnectionSnapshot {
+    fn seen/*=>snapshot*/(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> ConnectionSnapshot {
         let busy = self.open.load(Ordering::Relaxed) > 0;
         ConnectionSnapshot { read_bytes, written_bytes, blocked, busy, requests: self.requests() }
     }
@@ -281,8 +282,8 @@ fn unknown_encoding() -> Problem {
     Problem::of_http(StatusCode::NOT_IMPLEMENTED, message)
 }
 
-/// Held while an answer is not out.
-struct Busy(Arc<Talk>);
+/// Counts a request as open until its response has been sent.
+struct Busy/*=>BusyGuard*/(Arc<Talk>);
 
 impl Drop for Busy {
     fn drop(&mut self) {
@@ -290,10 +291,10 @@ impl Drop for Busy {
     }
 }
 
-/// A request's body.
+/// A request body that records whether it was read to its end.
 struct RequestBody {
     body: Incoming,
-    talk: Arc<Talk>,
+    talk/*=>state*/: Arc<Talk>,
 }
 
 impl Drop for RequestBody {
@@ -325,8 +326,8 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// An answer's body; while it is there, its request is open.
-struct Held {
+/// A response body that keeps its request open until it is dropped.
+struct Held/*=>ResponseBody*/ {
     body: Body,
     _open: Option<Open>,
     _busy: Busy,
@@ -349,46 +350,46 @@ impl http_body::Body for Held {
     }
 }
 
-/// What is seen of a connection at one moment.
+/// A connection's counters at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 struct ConnectionSnapshot {
     read_bytes: u64,
     written_bytes: u64,
-    /// Bytes wait that the system does not take.
+    /// Whether output is pending because the socket is full.
     blocked: bool,
-    /// A request has no answer, or not all of it.
+    /// Whether a request has not been fully answered.
     busy: bool,
-    /// Requests so far.
+    /// The total number of requests received.
     requests: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    Well,
+    Well/*=>Healthy*/,
     /// The connection is idle and is closed gracefully.
     Idle,
     /// A request's headers did not arrive before the timeout.
-    Late,
+    Late/*=>HeadTimeout*/,
     /// The client does not read.
     Stalled,
 }
 
-/// Decides what becomes of a connection.
-struct Watch {
+/// Applies the header, idle and write timeouts to periodic snapshots of a connection.
+struct Watch/*=>TimeoutTracker*/ {
     handshake_timeout: Duration,
     idle_timeout: Duration,
     write_timeout: Duration,
     last: ConnectionSnapshot,
     idle_since: Instant,
-    /// When the head of a request was seen to have begun.
+    /// When the first bytes of the next request's headers were noticed.
     begun_at: Option<Instant>,
     stalled_at: Option<Instant>,
-    /// Bytes that had been read when the last request was open.
+    /// The value of `read_bytes` when a request was last open. Further bytes mean that a new request has begun.
     quiet_bytes: u64,
 }
 
 impl Watch {
-    /// A connection whose first request has begun.
+    /// Creates the tracker for a connection whose first request has begun.
     fn new(config: &ApiConfig, now: Instant) -> Watch {
         Watch {
             handshake_timeout: config.handshake_timeout,
@@ -402,25 +403,25 @@ impl Watch {
         }
     }
 
-    /// How often to `look`: each limit holds with half of its time as error.
+    /// Returns the interval for `check`: half of the shortest timeout, which bounds the error of each.
     fn period(&self) -> Duration {
         self.handshake_timeout.min(self.idle_timeout).min(self.write_timeout) / 2
     }
 
-    fn look(&mut self, now: Instant, seen: ConnectionSnapshot) -> Verdict {
-        let stalls = seen.blocked && self.last.blocked && seen.written_bytes == self.last.written_bytes;
+    fn look/*=>check*/(&mut self, now: Instant, snapshot: ConnectionSnapshot) -> Verdict {
+        let stalls = snapshot.blocked && self.last.blocked && snapshot.written_bytes == self.last.written_bytes;
         self.stalled_at = stalls.then(|| self.stalled_at.unwrap_or(now));
-        if seen.busy || seen.requests != self.last.requests {
-            (self.idle_since, self.begun_at, self.quiet_bytes) = (now, None, seen.read_bytes);
-        } else if seen.read_bytes != self.quiet_bytes {
+        if snapshot.busy || snapshot.requests != self.last.requests {
+            (self.idle_since, self.begun_at, self.quiet_bytes) = (now, None, snapshot.read_bytes);
+        } else if snapshot.read_bytes != self.quiet_bytes {
             self.begun_at = self.begun_at.or(Some(now));
         }
-        self.last = seen;
-        let is_over = |since: Instant, timeout| now.duration_since(since) >= timeout;
+        self.last = snapshot;
+        let has_expired = |since: Instant, timeout| now.duration_since(since) >= timeout;
         match () {
-            () if self.stalled_at.is_some_and(|at| is_over(at, self.write_timeout)) => Verdict::Stalled,
-            () if self.begun_at.is_some_and(|at| is_over(at, self.handshake_timeout)) => Verdict::Late,
-            () if self.begun_at.is_none() && !seen.busy && is_over(self.idle_since, self.idle_timeout) => Verdict::Idle,
+            () if self.stalled_at.is_some_and(|at| has_expired(at, self.write_timeout)) => Verdict::Stalled,
+            () if self.begun_at.is_some_and(|at| has_expired(at, self.handshake_timeout)) => Verdict::Late,
+            () if self.begun_at.is_none() && !snapshot.busy && has_expired(self.idle_since, self.idle_timeout) => Verdict::Idle,
             () => Verdict::Well,
         }
     }
@@ -431,7 +432,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_may_rest_between_requests_and_not_within_one() {
+    async fn applies_idle_header_and_write_timeouts() {
         let config = ApiConfig { handshake_timeout: Duration::from_secs(10), ..ApiConfig::default() };
         let start = Instant::now();
         let mut watch = Watch::new(&config, start);
@@ -439,13 +440,13 @@ mod tests {
             let seen = ConnectionSnapshot { read_bytes, written_bytes, blocked, busy, requests };
             watch.look(start + Duration::from_secs(seconds), seen)
         };
-        assert_eq!(at(5, (100, 0, false, false, 0)), Verdict::Well, "the head is coming");
-        assert_eq!(at(300, (100, 0, false, true, 1)), Verdict::Well, "the answer may take long");
+        assert_eq!(at(5, (100, 0, false, false, 0)), Verdict::Well, "the headers are arriving");
+        assert_eq!(at(300, (100, 0, false, true, 1)), Verdict::Well, "a slow response is allowed");
         assert_eq!(at(310, (100, 9, false, false, 1)), Verdict::Well);
         assert_eq!(at(1_190, (100, 9, false, false, 1)), Verdict::Well, "idle");
         assert_eq!(at(1_195, (101, 9, false, false, 1)), Verdict::Well, "the next one begins");
-        assert_eq!(at(1_205, (102, 9, false, false, 1)), Verdict::Late, "and drips");
-        assert_eq!(at(1_206, (200, 9, false, false, 2)), Verdict::Well, "it came in the end");
+        assert_eq!(at(1_205, (102, 9, false, false, 1)), Verdict::Late, "its headers arrive too slowly");
+        assert_eq!(at(1_206, (200, 9, false, false, 2)), Verdict::Well, "the request is complete");
         assert_eq!(at(2_106, (200, 9, false, false, 2)), Verdict::Idle);
         assert_eq!(at(2_110, (300, 9, true, true, 3)), Verdict::Well);
         assert_eq!(at(2_115, (300, 9, true, true, 3)), Verdict::Well);

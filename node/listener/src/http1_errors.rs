@@ -13,30 +13,30 @@ use weft_api::Problem;
 use super::http1::Talk;
 use super::http1_io::ClientIo;
 
-/// What hyper says behind the status, and no answer to a request that was read.
+/// The headers that follow the status line in hyper's own error responses.
 const BARE: &[u8] = b"connection: close\r\ncontent-length: 0\r\ndate: ";
-/// Where the status is: "HTTP/1.1 400 Bad Request".
+/// The prefix of a status line, such as `HTTP/1.1 400 Bad Request`.
 const START: &[u8] = b"HTTP/1.1 ";
 
-/// A connection whose bare refusals become problem documents.
-pub(super) struct Explained {
+/// A connection that replaces hyper's bare error responses with problem details.
+pub(super) struct Explained/*=>ProblemRewriter*/ {
     wire: ClientIo,
-    talk: Arc<Talk>,
-    /// The requests so far when the last answer had gone out. Until there is another one, all that is written is hyper's own: what
-    /// services say may look the same.
+    talk/*=>state*/: Arc<Talk>,
+    /// The request count when the last response was flushed. Until the next request, only hyper itself writes. The
+    /// check is needed because a service's response could look like one of hyper's errors.
     answered: u64,
-    /// What is to go out in place of a refusal.
+    /// The unsent part of the replacement response.
     left: Bytes,
 }
 
 impl Explained {
-    pub(super) fn new(wire: ClientIo, talk: Arc<Talk>) -> Explained {
-        Explained { wire, talk, answered: 0, left: Bytes::new() }
+    pub(super) fn new(wire: ClientIo, state: Arc<Talk>) -> Explained {
+        Explained { wire, talk: state, answered: 0, left: Bytes::new() }
     }
 }
 
-/// What is said in place of `written`, if that is a bare refusal.
-fn explained(written: &[u8]) -> Option<Bytes> {
+/// Returns the replacement for `written`, if it is one of hyper's bare error responses.
+fn explained/*=>replacement_for*/(written: &[u8]) -> Option<Bytes> {
     let line = written.iter().position(|byte| *byte == b'\n')?;
     let status = written.get(START.len()..START.len() + 3).filter(|_| written.starts_with(START))?;
     let message = match (written.get(line + 1..)?.starts_with(BARE), status) {
@@ -68,7 +68,7 @@ impl AsyncWrite for Explained {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        // It is written by itself: nothing follows it.
+        // hyper writes such an error as a single slice, with nothing after it.
         if this.left.is_empty()
             && this.talk.requests() == this.answered
             && let Some(first) =
@@ -86,7 +86,7 @@ impl AsyncWrite for Explained {
             }
             this.left.advance(written);
         }
-        // All that hyper has written is said by it.
+        // Report hyper's bytes as written, since the replacement was sent instead.
         Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()))
     }
 
@@ -96,7 +96,7 @@ impl AsyncWrite for Explained {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.wire).poll_flush(cx))?;
-        // Not earlier: the end of an answer waits to be written when nothing else is left of it.
+        // Update only after a flush: the end of a response can still be buffered after its body has been dropped.
         self.answered = self.talk.answered().unwrap_or(self.answered);
         Poll::Ready(Ok(()))
     }

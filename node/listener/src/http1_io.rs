@@ -1,4 +1,5 @@
-//! The socket of an HTTP/1.1 client as hyper sees it. Adds normalized requests, interim responses and half-close support.
+//! The socket of an HTTP/1.1 client, as hyper sees it. Adds normalized requests, interim responses and half-close
+//! support.
 //!
 //! A client that has closed its socket looks the same as one that has only shut down its sending side, until a write fails. So
 //! after the end of the input, the first bytes of the status line are sent ahead of the response, one at a time. A client that
@@ -30,7 +31,7 @@ const READ_AHEAD_BYTES: usize = 256;
 /// A client's HTTP/1.1 connection.
 pub(super) struct ClientIo {
     wire: MeteredIo,
-    talk: Arc<Talk>,
+    talk/*=>state*/: Arc<Talk>,
     input_ended: bool,
     /// The input ended within a request. Its handler gets an error from the body and is not cancelled, so that it can store the
     /// part that has arrived.
@@ -48,10 +49,10 @@ pub(super) struct ClientIo {
 }
 
 impl ClientIo {
-    pub(super) fn new(wire: MeteredIo, talk: Arc<Talk>, half_close_timeout: Duration) -> ClientIo {
+    pub(super) fn new(wire: MeteredIo, state: Arc<Talk>, half_close_timeout: Duration) -> ClientIo {
         ClientIo {
             wire,
-            talk,
+            talk: state,
             input_ended: false,
             is_truncated: false,
             interim: Bytes::new(),

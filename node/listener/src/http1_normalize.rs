@@ -62,7 +62,7 @@ impl RequestNormalizer {
         unchanged
     }
 
-    /// Buffers bytes that were read before hyper asked for them.
+    /// Buffers bytes that were read before hyper requested them.
     pub(super) fn buffer(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }

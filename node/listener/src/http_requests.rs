@@ -36,7 +36,7 @@ pub(super) fn headers_max(config: &ApiConfig) -> usize {
     (config.header_bytes_max.as_u64() / 32) as usize
 }
 
-/// Takes what a request costs, or says why there is no room for it.
+/// Checks the size of a request's headers and reserves its memory.
 pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
     let memory_bytes = request_bytes(request.uri(), request.headers());
     let bytes = match request.version() {
@@ -48,15 +48,15 @@ pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Op
         const LIMIT: &str = "api.header_bytes_max";
         listener.metrics.headers_refused.inc();
         let message = format!("the request's headers have {bytes} bytes, more than {LIMIT} ({bytes_max})");
-        let refusal = Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message));
-        return Err(refusal.with_status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+        let problem = Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message));
+        return Err(problem.with_status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }
     let grant = budget::request(&listener.budget, memory_bytes, &listener.config).ok_or_else(|| no_memory(listener))?;
     listener.metrics.http_requests.inc();
     Ok(Open::new(listener.clone(), grant))
 }
 
-/// Counts and says that there is no room for a request.
+/// Counts a request that is rejected for lack of memory, and returns the error.
 pub(super) fn no_memory(listener: &Inner) -> Problem {
     const LIMIT: &str = "api.memory_max";
     listener.metrics.requests_refused.inc();
@@ -64,8 +64,8 @@ pub(super) fn no_memory(listener: &Inner) -> Problem {
     over(ErrorCode::Overloaded, LIMIT, listener.config.memory_max.as_u64(), message).into()
 }
 
-/// What the router says to a request.
-pub(super) async fn answer<B>(listener: &Arc<Inner>, mut request: Request<B>, peer: &Peer) -> Response<Body>
+/// Authenticates a request and passes it to the router.
+pub(super) async fn answer/*=>route*/<B>(listener: &Arc<Inner>, mut request: Request<B>, peer: &Peer) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
@@ -79,7 +79,7 @@ where
     }
     let caller = match request::caller(listener, request.headers_mut(), peer) {
         Ok(caller) => caller,
-        Err(refusal) => return event_source::rejection(&request, refusal.into()),
+        Err(error) => return event_source::rejection(&request, error.into()),
     };
     if has_query_token {
         // Without access control, authentication leaves the header in place.
@@ -93,7 +93,7 @@ where
     response
 }
 
-/// Runs a request that came over HTTP/2 as a task of its own.
+/// Serves an HTTP/2 request in its own task.
 pub(super) fn dispatch(
     listener: &Arc<Inner>,
     mut request: Request<RecvStream>,
@@ -102,18 +102,19 @@ pub(super) fn dispatch(
     window: Option<TrackedWindow>,
 ) {
     let admitted = admit(listener, &request).map(|open| open.with_window(window));
-    let (listener, timeout) = (listener.clone(), listener.config.stream_write_timeout);
+    let timeout = listener.config.stream_write_timeout;
+    let listener = listener.clone();
     let tasks = listener.tasks.clone();
     let serving = async move {
         let (response, _open) = match admitted {
             Ok(open) => {
                 let interim = InterimResponses::default();
                 request.extensions_mut().insert(interim.clone());
-                let answer = answer(&listener, request.map(Received::of_http), &peer);
-                let Some(response) = unless_gone(answer, &interim, &mut respond).await else { return };
+                let routed = answer(&listener, request.map(Received::of_http), &peer);
+                let Some(response) = unless_gone(routed, &interim, &mut respond).await else { return };
                 (response, Some(open))
             }
-            Err(refusal) => (event_source::rejection(&request, refusal), None),
+            Err(problem) => (event_source::rejection(&request, problem), None),
         };
         if body::send(response, &mut respond, timeout).await == Err(BodySendError::Stalled) {
             listener.metrics.stalled.inc();
@@ -124,7 +125,7 @@ pub(super) fn dispatch(
 }
 
 /// Runs `work` and sends the interim responses that it queues. Returns `None`, cancelling it, if the client resets the stream.
-pub(super) async fn unless_gone<T>(
+pub(super) async fn unless_gone/*=>cancel_on_reset*/<T>(
     work: impl Future<Output = T>,
     interim: &InterimResponses,
     respond: &mut SendResponse<Bytes>,
@@ -144,11 +145,11 @@ pub(super) async fn unless_gone<T>(
     done.await
 }
 
-/// A request's body, given up when nothing of it comes for long while it is waited for.
-struct Paced<B> {
+/// A request body that fails if no data arrives for `within` while it is being read.
+struct Paced/*=>TimeoutBody*/<B> {
     body: B,
     within: Duration,
-    late: Option<Pin<Box<Sleep>>>,
+    late/*=>timer*/: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> http_body::Body for Paced<B>
@@ -160,14 +161,14 @@ where
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let paced = &mut *self;
-        if let Poll::Ready(frame) = Pin::new(&mut paced.body).poll_frame(cx) {
-            paced.late = None;
+        let this = &mut *self;
+        if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
+            this.late = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
-        let within = paced.within;
-        let late = paced.late.get_or_insert_with(|| Box::pin(sleep(within)));
-        late.as_mut().poll(cx).map(|()| {
+        let within = this.within;
+        let timer = this.late.get_or_insert_with(|| Box::pin(sleep(within)));
+        timer.as_mut().poll(cx).map(|()| {
             let message = format!("no part of the request body arrived for {within:?} (api.body_timeout)");
             Some(Err(io::Error::new(io::ErrorKind::TimedOut, message).into()))
         })

@@ -1,8 +1,23 @@
 //! The client listener: the port that gRPC and HTTP share.
 //!
-//! [`ClientListener`] owns the connections: TLS, protocol detection, limits, memory and graceful shutdown. It dispatches each
-//! request through [`ClientRoutes`]: to Weft's own gRPC services, to the [`CallHandler`] for any other gRPC path, or to the HTTP
-//! router.
+//! [`ClientListener`] owns the connections: TLS, protocol detection, limits, memory and graceful shutdown. It
+//! dispatches each request through [`ClientRoutes`]: to Weft's own gRPC services, to the [`CallHandler`] for any other
+//! gRPC path, or to the HTTP router. It authenticates the caller first, but leaves authorization to the layers below.
+//!
+//! Each connection has a task on the client workers. `handshake` detects the protocol, then `connection` serves HTTP/2
+//! with h2, or `http1` serves HTTP/1.1 with hyper. Proxied gRPC calls and publish streams run on their connection's
+//! task, which saves a wake-up per message. Other HTTP/2 requests get their own tasks.
+//!
+//! Invariants:
+//!
+//! - Connections, flow control windows, requests and large messages are charged to `api.memory_max` (`budget`). Without
+//!   free memory they are rejected, not queued.
+//! - A stream that is not being read must not block the others on its connection, so the connection's window grows
+//!   while the budget allows it.
+//! - Messages to Weft's own API are checked for size and entry count before they are decoded (`message_limits`,
+//!   `split`).
+//! - A client that exceeds a limit gets the reason in its own protocol where possible, and the rejection is counted in
+//!   a metric.
 
 mod authority_list;
 mod body;
@@ -74,21 +89,21 @@ pub struct ClientRoutes {
     /// The router for non-gRPC requests. Each request has its `Caller` in its extensions.
     pub http: axum::Router,
     /// Identifies requests for HTTP services among those whose paths look like gRPC paths.
-    pub takes: HttpRouteMatcher,
+    pub takes/*=>http_matcher*/: HttpRouteMatcher,
     /// Authenticates callers.
     pub access: Authenticator,
 }
 
-/// How often it is looked whether all calls have ended.
+/// The interval at which shutdown checks whether all connections have closed.
 const FINISHED_POLL: Duration = Duration::from_millis(10);
-/// How long clients without a request may take to confirm that they send no more, and to hang up.
+/// How long shutdown waits for clients to disconnect once no request is in flight.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What TLS keeps of a connection: a record each way (RFC 8446 §5.1).
-const RECORDS_BYTES: u64 = 32 << 10;
+/// The buffer memory of a TLS connection: one record in each direction (RFC 8446 §5.1).
+const RECORDS_BYTES/*=>TLS_BUFFER_BYTES*/: u64 = 32 << 10;
 
 /// Maximum number of connections that are being sent a rejection at one time. Further connections wait in the kernel's backlog.
-pub const REFUSALS_MAX: u32 = 64;
+pub const REFUSALS_MAX/*=>REJECTIONS_MAX*/: u32 = 64;
 
 /// The listener for gRPC and HTTP clients. Cheap to clone.
 #[derive(Clone)]
@@ -96,32 +111,32 @@ pub struct ClientListener {
     inner: Arc<Inner>,
 }
 
-struct Inner {
+struct Inner/*=>ListenerState*/ {
     routes: Routes,
     calls: CallHandler,
     http: axum::Router,
-    takes: HttpRouteMatcher,
+    takes/*=>http_matcher*/: HttpRouteMatcher,
     config: ApiConfig,
     metrics: ListenerMetrics,
     accept_metrics: AcceptMetrics,
     budget: MemoryBudget,
-    refusals: Refusals,
+    refusals/*=>throttle*/: Refusals,
     tasks: Tasks,
-    /// Connections that are served.
+    /// The number of connections being served.
     open: AtomicU32,
-    /// Requests and calls that are open.
+    /// The number of requests and calls in flight.
     requests: AtomicU32,
-    /// `None`: the port has none.
+    /// `None` if TLS is disabled.
     tls: Option<Arc<ServerTls>>,
-    /// That a client has tried TLS is in the log.
-    tls_told: AtomicBool,
+    /// Whether the one-time warning about a TLS client on a plaintext port has been logged.
+    tls_told/*=>tls_warning_logged*/: AtomicBool,
     access: Authenticator,
 }
 
 impl ClientListener {
-    /// Creates a listener that dispatches to `serves`. `budget` enforces `api.memory_max`, and `tls` is loaded from `api.tls`.
+    /// Creates a listener that dispatches to `routes`. `budget` enforces `api.memory_max`, and `tls` is loaded from `api.tls`.
     pub fn new(
-        serves: ClientRoutes,
+        routes: ClientRoutes,
         budget: MemoryBudget,
         config: ApiConfig,
         tls: Option<Arc<ServerTls>>,
@@ -129,10 +144,10 @@ impl ClientListener {
     ) -> ClientListener {
         let metrics = ListenerMetrics::over(&budget);
         let inner = Inner {
-            routes: serves.routes.prepare(),
-            calls: serves.calls,
-            http: serves.http,
-            takes: serves.takes,
+            routes: routes.routes.prepare(),
+            calls: routes.calls,
+            http: routes.http,
+            takes: routes.takes,
             metrics,
             accept_metrics: AcceptMetrics::default(),
             budget,
@@ -142,7 +157,7 @@ impl ClientListener {
             requests: AtomicU32::new(0),
             tls,
             tls_told: AtomicBool::new(false),
-            access: serves.access,
+            access: routes.access,
             config,
         };
         ClientListener { inner: Arc::new(inner) }
@@ -157,15 +172,16 @@ impl ClientListener {
         }
     }
 
-    /// Starts a task that reloads the port's certificate.
-    pub fn watch_certificate(&self, look: Arc<Notify>) {
+    /// Starts a task that reloads the port's certificate when its files change. Notifying `reload` triggers an
+    /// immediate check.
+    pub fn watch_certificate(&self, reload: Arc<Notify>) {
         if let Some(tls) = self.inner.tls.clone() {
             let metrics = self.inner.metrics.certificate.clone();
-            self.inner.tasks.spawn("api certificate", tls.watch(look, metrics));
+            self.inner.tasks.spawn("api certificate", tls.watch(reload, metrics));
         }
     }
 
-    /// Starts a task that accepts connections. After `stop`, clients are asked to reconnect elsewhere, and each connection closes
+    /// Starts a task that accepts connections. After `stop`, clients are sent a GOAWAY, and each connection closes
     /// once its calls have finished.
     pub fn serve(&self, mut socket: Box<dyn Listener>, stop: CancellationToken) {
         let listener = self.clone();
@@ -204,18 +220,19 @@ impl ClientListener {
         requests()
     }
 
-    async fn converse(&self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
+    async fn converse/*=>handle_connection*/(&self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
         let listener = &self.inner;
         let remote = connection.remote;
-        // Without room for them it is served all the same: the next one is refused.
+        // The handshake proceeds even if this reservation fails. The memory limit is enforced afterwards, in
+        // `serve_client`.
         let records = listener.budget.take(RECORDS_BYTES);
-        let greeting = place.handshake(listener.config.handshake_timeout, greet(connection, listener.tls.as_deref()));
-        let greeted = tokio::select! {
+        let handshake = permit.handshake(listener.config.handshake_timeout, greet(connection, listener.tls.as_deref()));
+        let outcome = tokio::select! {
             biased;
-            greeted = greeting => greeted,
+            outcome = handshake => outcome,
             () = stop.cancelled() => return,
         };
-        let client = match greeted {
+        let client = match outcome {
             Some(Ok(client)) => client,
             Some(Err(Silence::Gone(error))) => {
                 return tracing::debug!(%remote, %error, "a connection closed before its handshake");
@@ -227,9 +244,9 @@ impl ClientListener {
             None => return listener.metrics.refused(Refusal::Handshake),
         };
         let _records = client.peer.is_encrypted.then_some(records);
-        let wants_tls = !client.peer.is_encrypted && listener.tls.as_ref().is_some_and(|tls| !tls.takes_plain());
+        let lacks_tls = !client.peer.is_encrypted && listener.tls.as_ref().is_some_and(|tls| !tls.takes_plain());
         match client.protocol {
-            Protocol::Http2 | Protocol::Http1 if wants_tls => self.refuse_plain(client).await,
+            Protocol::Http2 | Protocol::Http1 if lacks_tls => self.refuse_plain(client).await,
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
             Protocol::Tls => self.refuse_tls(client).await,
             Protocol::Unknown => {
@@ -242,7 +259,7 @@ impl ClientListener {
         }
     }
 
-    /// Serves a client that speaks HTTP, if there is room for it.
+    /// Serves an HTTP/1.1 or HTTP/2 client, unless the connection limit or the memory budget is exhausted.
     async fn serve_client(&self, mut client: Client, stop: CancellationToken) {
         let listener = &self.inner;
         let Some(_open) = Open::take(listener) else {
@@ -262,7 +279,7 @@ impl ClientListener {
         http1::serve(listener, client, share, stop).await;
     }
 
-    async fn refuse_plain(&self, client: Client) {
+    async fn refuse_plain/*=>reject_plaintext*/(&self, client: Client) {
         const MESSAGE: &str = "this port requires TLS (api.tls): use https://";
         self.inner.metrics.refused(Refusal::Plain);
         tracing::debug!(remote = %client.peer.remote, "rejected a plaintext client on a TLS port");
@@ -272,7 +289,7 @@ impl ClientListener {
         }
     }
 
-    async fn refuse_tls(&self, client: Client) {
+    async fn refuse_tls/*=>reject_tls*/(&self, client: Client) {
         let remote = client.peer.remote;
         self.inner.metrics.refused(Refusal::Tls);
         if !self.inner.tls_told.swap(true, Ordering::Relaxed) {
@@ -282,8 +299,8 @@ impl ClientListener {
         reject::refuse_http1(client.io, StatusCode::BAD_REQUEST, message).await;
     }
 
-    async fn refuse(&self, mut client: Client, why: Refusal, message: &str) {
-        self.inner.metrics.refused(why);
+    async fn refuse/*=>reject_over_limit*/(&self, mut client: Client, reason: Refusal, message: &str) {
+        self.inner.metrics.refused(reason);
         tracing::debug!(remote = %client.peer.remote, message, "rejected a connection");
         match client.protocol {
             Protocol::Http2 => reject::refuse(client.io, Reason::ENHANCE_YOUR_CALM, message).await,
@@ -295,8 +312,8 @@ impl ClientListener {
     }
 }
 
-/// Held while a connection is served.
-struct Open(Arc<Inner>);
+/// Counts a connection against `api.connections_max` until it is dropped.
+struct Open/*=>ConnectionSlot*/(Arc<Inner>);
 
 impl Open {
     fn take(listener: &Arc<Inner>) -> Option<Open> {

@@ -12,16 +12,16 @@ use weft_cluster::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
 
-/// Bytes of a message's head: whether it is compressed, and its length. Source: the gRPC over HTTP/2 specification.
+/// The size of a gRPC message's prefix: its compression flag and length. Source: the gRPC over HTTP/2 specification.
 pub(super) const HEAD_BYTES: usize = 5;
-/// A message of so many bytes is paid with its request.
+/// A message up to this size is covered by its request's reservation.
 const SMALL_BYTES: usize = 64 << 10;
-/// Whose messages hold events, and may be as large as `api.message_bytes_max`.
+/// The service whose messages hold events, and may be as large as `api.message_bytes_max`.
 const EVENTS: &str = "/weft.v1.Events/";
 /// The one other method whose messages hold events.
 const RESTORE_PATH: &str = "/weft.v1.Backups/RestorePartition";
 
-/// How often a repeated field may be in one message, named by the numbers of the fields that lead to it.
+/// The maximum count of a repeated field in one message. `fields` is the path of field numbers that leads to it.
 struct Rule {
     fields: &'static [u32],
     limit: &'static str,
@@ -65,14 +65,14 @@ const SUBSCRIBE: &[Rule] = &[
     rule(&[5, 1], "ack_ranges_max", ACK_RANGES_MAX),
 ];
 
-/// Where a request's body is, in its messages.
-pub(super) struct Messages {
+/// Tracks message boundaries in a request body, and checks each message against the limits.
+pub(super) struct Messages/*=>MessageLimiter*/ {
     budget: MemoryBudget,
     limit: &'static str,
     bytes_max: u64,
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
-    /// Bytes of the message that are to come.
+    /// The remaining bytes of the current message.
     left: usize,
     entries: Entries,
     /// Memory reserved for a large message. It is released when the next message starts.
@@ -80,7 +80,7 @@ pub(super) struct Messages {
 }
 
 impl Messages {
-    /// Of a request to `path`, whose large messages are held in `budget`.
+    /// Creates the limiter for a request to `path`. Large messages are charged to `budget`.
     pub(super) fn new(path: &str, message_bytes_max: u64, budget: &MemoryBudget) -> Messages {
         let rules = match path.strip_prefix(EVENTS) {
             Some("Publish") => PUBLISH,
@@ -107,10 +107,11 @@ impl Messages {
         }
     }
 
-    /// Looks at the bytes that come next.
+    /// Checks the next bytes of the body.
     ///
     /// # Errors
-    /// `TOO_LARGE`, or `OVERLOADED` when there is no room for them, with the limit.
+    /// Returns `TOO_LARGE` if a limit is exceeded, `OVERLOADED` without free memory, and `INVALID_ARGUMENT` for a
+    /// compressed message.
     pub(super) fn read(&mut self, bytes: &[u8]) -> Result<(), Status> {
         self.scan(bytes, true)
     }
@@ -181,27 +182,27 @@ fn too_many_entries(Rule { limit, max, .. }: &Rule) -> Status {
     status(over(ErrorCode::TooLarge, *limit, *max as u64, message))
 }
 
-/// Counts the entries of a message's repeated fields as its bytes pass by. Source: the encoding of Protocol Buffers.
-struct Entries {
+/// Counts the entries of a message's repeated fields while its bytes stream in. Source: the Protocol Buffers encoding.
+struct Entries/*=>EntryCounter*/ {
     rules: &'static [Rule],
-    /// Of each rule.
+    /// The count for each rule.
     counts: [usize; RULES_MAX],
-    /// The fields that it is inside of, and where their messages end.
+    /// The stack of enclosing message fields, and the offsets at which they end.
     fields: Vec<u32>,
     ends: Vec<usize>,
-    /// Bytes that have passed.
+    /// The offset in the message.
     at: usize,
-    /// Bytes of a value that is of no interest.
+    /// The remaining bytes of a value that is being skipped.
     skip: usize,
-    /// What is read of a number that may go on with the next bytes.
+    /// The partly read varint.
     number: u64,
     number_bits: u32,
     awaits: Awaits,
 }
 
 #[derive(Clone, Copy)]
-enum Awaits {
-    /// A field's number and the kind of its value.
+enum Awaits/*=>NextVarint*/ {
+    /// A field's number and wire type.
     Key,
     Number,
     /// The length of a field's value.
@@ -217,7 +218,8 @@ impl Entries {
         Entries { rules, counts: [0; RULES_MAX], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
     }
 
-    /// Takes the bytes that come next; the rule that they break, if any. What is no message is left to its decoder.
+    /// Scans the next bytes, and returns the rule that they violate, if any. Malformed input is left for the decoder to
+    /// reject.
     fn read(&mut self, mut bytes: &[u8]) -> Result<(), &'static Rule> {
         while let Some(byte) = bytes.first().filter(|_| !self.rules.is_empty()) {
             if self.skip > 0 {
@@ -246,7 +248,8 @@ impl Entries {
                     (1, _) => self.skip = 8,
                     (2, field) => self.awaits = Awaits::Length(field),
                     (5, _) => self.skip = 4,
-                    // A group. The API has none, and what is in it nobody has counted.
+                    // A group or an invalid wire type. The API uses neither, and a group's contents would escape
+                    // counting.
                     _ => return Err(&self.rules[0]),
                 },
             }
@@ -254,8 +257,8 @@ impl Entries {
         Ok(())
     }
 
-    /// A field with a value of so many bytes: counted if there is a rule for it, looked into if there is one for what it may
-    /// hold.
+    /// Handles a length-delimited field: counts it if a rule matches, descends into it if a rule applies to its
+    /// contents, and otherwise skips it.
     fn enter(&mut self, field: u32, length: usize) -> Result<(), &'static Rule> {
         let depth = self.fields.len();
         self.fields.push(field);
@@ -295,24 +298,24 @@ mod tests {
 
     use super::*;
 
-    /// What is said of a message, however its bytes are cut.
-    fn said(path: &str, message: &impl Message) -> Option<(ErrorCode, String)> {
+    /// Returns the error code and limit for `message`, and asserts that they do not depend on chunking.
+    fn said/*=>violation*/(path: &str, message: &impl Message) -> Option<(ErrorCode, String)> {
         let length = u32::try_from(message.encoded_len()).expect("a small one").to_be_bytes();
         let bytes = [&[0], &length[..], &message.encode_to_vec()].concat();
-        let said = [1, 3, 7, 1_000, bytes.len()].map(|size| {
+        let results = [1, 3, 7, 1_000, bytes.len()].map(|size| {
             let budget = MemoryBudget::new(1 << 20, Gauge::default());
             let mut messages = Messages::new(path, 9 << 20, &budget);
-            // The second one is counted anew.
+            // Send the message twice, to check that the counts are reset.
             let read = bytes.chunks(size).chain(bytes.chunks(size)).try_for_each(|chunk| messages.read(chunk));
             let error = read.map_err(|status| weft_api::from_status(&status)).err();
             error.map(|error| (error.code(), error.limit))
         });
-        assert!(said.iter().all(|other| *other == said[0]), "{said:?}");
-        said[0].clone()
+        assert!(results.iter().all(|other| *other == results[0]), "{results:?}");
+        results[0].clone()
     }
 
     #[test]
-    fn what_a_message_holds_is_counted_before_it_is_decoded() {
+    fn counts_entries_before_decoding() {
         let headers = |count: usize| (0..count).map(|at| (at.to_string(), "v".into())).collect();
         let event = Event { key: "k".into(), data: vec![0x22; 50].into(), headers: headers(60), ..Event::default() };
         let events = |count| vec![event.clone(); count];
@@ -329,7 +332,7 @@ mod tests {
         assert_eq!(said("/weft.v1.Events/PublishStream", &frame(events(1_000))), None);
         let empty = frame(vec![Event::default(); 1_001]);
         assert_eq!(said("/weft.v1.Events/PublishStream", &empty), too_many("publish_events_max"));
-        // What looks like events is the bytes of a batch.
+        // A packed batch is opaque, even if its bytes look like events.
         let batch = PublishBatch { packed: [0x12, 0].repeat(5_000).into(), ..PublishBatch::default() };
         assert_eq!(said("/weft.v1.Events/PublishStream", &stream(Frame::Batch(batch))), None);
 
@@ -350,35 +353,35 @@ mod tests {
             ]
         };
         for (good, bad) in frames(ranges(4_096)).into_iter().zip(frames(ranges(4_097))) {
-            let said = |frame| said("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(frame) });
-            assert_eq!((said(good), said(bad)), (None, too_many("ack_ranges_max")));
+            let check = |frame| said("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(frame) });
+            assert_eq!((check(good), check(bad)), (None, too_many("ack_ranges_max")));
         }
     }
 
     #[test]
-    fn large_messages_are_refused_by_their_head_or_for_lack_of_room() {
+    fn rejects_large_messages_by_length_or_memory() {
         let budget = MemoryBudget::new(1 << 20, Gauge::default());
-        let said = |path: &str, length: u32, bytes: usize| {
+        let feed = |path: &str, length: u32, bytes: usize| {
             let mut messages = Messages::new(path, 9 << 20, &budget);
             messages.read(&[&[0], &length.to_be_bytes()[..]].concat())?;
-            // Whatever it is, no field of the API.
+            // A field that the API does not define.
             messages.read(&[&[0x7a, 0xff, 0xff, 0xff, 0x7f][..], &vec![0; bytes]].concat())?;
             Ok(messages)
         };
-        let limit = |said: Result<Messages, Status>| said.map(drop).map_err(|status| weft_api::from_status(&status));
-        let large = limit(said("/weft.v1.Events/Publish", (9 << 20) + 1, 0)).expect_err("too large");
+        let limit = |result: Result<Messages, Status>| result.map(drop).map_err(|status| weft_api::from_status(&status));
+        let large = limit(feed("/weft.v1.Events/Publish", (9 << 20) + 1, 0)).expect_err("too large");
         assert_eq!(
             (large.code(), &*large.limit, large.limit_max),
             (ErrorCode::TooLarge, "api.message_bytes_max", 9 << 20)
         );
-        let large = limit(said("/weft.v1.Topics/CreateTopic", (1 << 20) + 1, 0)).expect_err("too large");
+        let large = limit(feed("/weft.v1.Topics/CreateTopic", (1 << 20) + 1, 0)).expect_err("too large");
         assert_eq!((large.code(), &*large.limit), (ErrorCode::TooLarge, "request_bytes_max"));
-        // A quarter is left to others, and what was held comes back.
-        let held = said("/weft.v1.Events/Publish", 9 << 20, 700 << 10).expect("there is room");
-        let full = limit(said("/weft.v1.Events/Publish", 9 << 20, 200 << 10)).expect_err("no room");
+        // A quarter of the budget stays free, and dropping a message releases its memory.
+        let held = feed("/weft.v1.Events/Publish", 9 << 20, 700 << 10).expect("the budget is free");
+        let full = limit(feed("/weft.v1.Events/Publish", 9 << 20, 200 << 10)).expect_err("the budget is exhausted");
         assert_eq!((full.code(), &*full.limit), (ErrorCode::Overloaded, "api.memory_max"));
         drop(held);
-        assert!(said("/weft.v1.Events/Publish", 9 << 20, 700 << 10).is_ok());
+        assert!(feed("/weft.v1.Events/Publish", 9 << 20, 700 << 10).is_ok());
     }
 
     #[test]
@@ -397,13 +400,13 @@ mod tests {
         ];
         weft_fuzz::run(&seeds, |input| {
             for path in ["/weft.v1.Events/PublishStream", "/weft.v1.Events/Subscribe", "/weft.v1.Topics/CreateTopic"] {
-                let said = [1, 7, usize::MAX].map(|size| {
+                let results = [1, 7, usize::MAX].map(|size| {
                     let budget = MemoryBudget::new(1 << 20, Gauge::default());
                     let mut messages = Messages::new(path, 9 << 20, &budget);
                     let read = input.chunks(size).try_for_each(|chunk| messages.read(chunk));
                     read.map_err(|status| (status.code(), status.message().to_owned()))
                 });
-                assert!(said.iter().all(|other| *other == said[0]), "however it is cut: {said:?}");
+                assert!(results.iter().all(|other| *other == results[0]), "chunking must not matter: {results:?}");
             }
         });
     }

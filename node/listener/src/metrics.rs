@@ -9,9 +9,9 @@ use prometheus_client::registry::Registry;
 use weft_net::budget::MemoryBudget;
 use weft_tls::CertificateMetrics;
 
-/// Why a connection is not served.
+/// The reason why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Refusal {
+pub(super) enum Refusal/*=>RejectReason*/ {
     /// `api.connections_max`.
     Connections,
     /// `api.memory_max`.
@@ -26,9 +26,9 @@ pub(super) enum Refusal {
     Protocol,
 }
 
-/// Why a connection was ended by the node.
+/// The reason why the node closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Ending {
+pub(super) enum Ending/*=>CloseReason*/ {
     /// `api.idle_timeout`.
     Idle,
     /// `api.keepalive_timeout`.
@@ -42,12 +42,12 @@ pub(super) enum Ending {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Refused {
+struct Refused/*=>RejectLabels*/ {
     reason: Refusal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended {
+struct Ended/*=>CloseLabels*/ {
     reason: Ending,
 }
 
@@ -86,7 +86,7 @@ pub struct ListenerMetrics {
 
 impl ListenerMetrics {
     /// Metrics that report the use of `budget`.
-    pub(super) fn over(budget: &MemoryBudget) -> ListenerMetrics {
+    pub(super) fn over/*=>with_budget*/(budget: &MemoryBudget) -> ListenerMetrics {
         ListenerMetrics { memory_bytes: budget.shown(), ..ListenerMetrics::default() }
     }
 

@@ -11,15 +11,15 @@ use weft_host::{Io, hang_up};
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
 
-/// Sends SETTINGS, which every server sends first, and a GOAWAY that says that no stream was looked at: what the client
-/// has sent may be sent elsewhere.
-pub(super) async fn refuse(io: Box<dyn Io>, reason: Reason, message: &str) {
+/// Sends the mandatory SETTINGS frame, then a GOAWAY with last stream ID 0, so that the client can safely retry all its
+/// requests.
+pub(super) async fn refuse/*=>send_goaway*/(io: Box<dyn Io>, reason: Reason, message: &str) {
     say(io, &goaway(reason, message)).await;
 }
 
-/// Answers a request of HTTP/1.1 that nobody reads. So is told who has begun with TLS where there is none, too: its library takes
-/// the first bytes for what they are, and says that no TLS is spoken here.
-pub(super) async fn refuse_http1(io: Box<dyn Io>, status: StatusCode, message: &str) {
+/// Sends an HTTP/1.1 error without reading the request. This also serves a TLS client on a plaintext port, whose
+/// library then reports that the server does not use TLS.
+pub(super) async fn refuse_http1/*=>send_http1_error*/(io: Box<dyn Io>, status: StatusCode, message: &str) {
     let bytes = message.len() + 1;
     let head = format!(
         "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {bytes}\r\n"
@@ -27,8 +27,8 @@ pub(super) async fn refuse_http1(io: Box<dyn Io>, status: StatusCode, message: &
     say(io, format!("{head}\r\n{message}\n").as_bytes()).await;
 }
 
-pub(super) async fn say(mut io: Box<dyn Io>, last: &[u8]) {
-    // A new connection has room for so little: who does not take it has gone.
+pub(super) async fn say/*=>send_and_close*/(mut io: Box<dyn Io>, last: &[u8]) {
+    // These few bytes fit into a new connection's send buffer, so a failure means that the client has disconnected.
     if io.write_all(last).await.is_ok() {
         hang_up(&mut io).await;
     }
@@ -44,7 +44,7 @@ fn goaway(reason: Reason, message: &str) -> BytesMut {
     frames
 }
 
-/// A frame's head, on the connection's own stream.
+/// Appends the header of a frame on stream 0.
 fn head(frames: &mut BytesMut, length: usize, kind: u8) {
     frames.put_uint(length as u64, 3);
     frames.put_u8(kind);

@@ -19,14 +19,16 @@ use super::handshake::Peer;
 use super::stream_windows::{StreamWindows, TrackedWindow};
 use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
 
-/// Runs a call or a publish stream `beside` its connection: they do little else than hand it what they get. Any other request is a task of
-/// its own. False: there was no memory for it.
+/// Starts serving an HTTP/2 request. Returns false if a gRPC request was rejected for lack of memory.
+///
+/// Proxied calls and publish streams mostly pass data to the connection, so they run in its `bundle`. Other requests
+/// get their own tasks.
 pub(super) fn dispatch(
     listener: &Arc<Inner>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
-    beside: &Bundle,
+    bundle: &Bundle,
     windows: &StreamWindows,
 ) -> bool {
     let window = windows.track(request.body_mut());
@@ -44,9 +46,9 @@ pub(super) fn dispatch(
         too_large(headers_bytes, listener.config.header_bytes_max.as_u64(), &mut respond);
         return true;
     }
-    if let Some(refusal) = grpc_checks::refusal(&request) {
-        let (head, text) = refusal.into_parts();
-        // The client may have gone: then nobody reads it.
+    if let Some(rejection) = grpc_checks::refusal(&request) {
+        let (head, text) = rejection.into_parts();
+        // Sending fails only if the client has disconnected.
         if let Ok(mut stream) = respond.send_response(Response::from_parts(head, ()), text.is_empty())
             && !text.is_empty()
         {
@@ -56,13 +58,13 @@ pub(super) fn dispatch(
     }
     let Some(grant) = budget::request(&listener.budget, headers_bytes, &listener.config) else {
         listener.metrics.requests_refused.inc();
-        // Says that nothing was looked at: the client may send it again, here or elsewhere.
+        // `REFUSED_STREAM` guarantees that nothing was processed, so the client can retry on any node.
         respond.send_reset(Reason::REFUSED_STREAM);
         return false;
     };
     let open = Open::new(listener.clone(), grant).with_window(window);
     let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) else {
-        serve(listener, request, respond, peer, open, Some(beside));
+        serve(listener, request, respond, peer, open, Some(bundle));
         return true;
     };
     let waiting = listener.clone();
@@ -74,47 +76,47 @@ pub(super) fn dispatch(
     true
 }
 
-/// Authenticates an admitted gRPC request and starts it. Without `beside`, it gets a task of its own.
+/// Authenticates an admitted gRPC request and starts it. Without `bundle`, it gets its own task.
 fn serve(
     listener: &Arc<Inner>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
     open: Open,
-    beside: Option<&Bundle>,
+    bundle: Option<&Bundle>,
 ) {
     let is_own = builtin::is_own(request.uri().path());
     let caller = caller(listener, request.headers_mut(), peer);
-    // Only Weft's own paths are looked at there.
+    // `check_known` applies only to Weft's own API, and passes all other paths.
     let caller = caller.and_then(|caller| {
         builtin::check_known(&listener.access, &caller, request.uri().path())?;
         Ok(caller)
     });
     let caller = match caller {
         Ok(caller) => caller,
-        Err(refusal) => return refuse(refusal, &mut respond),
+        Err(rejection) => return refuse(rejection, &mut respond),
     };
     if is_own {
         listener.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == builtin::PUBLISH_STREAM;
         let serving =
             Stage::Door.of(open.during(builtin::serve(listener.clone(), request, respond, caller, peer.remote)));
-        match beside.filter(|_| is_publish_stream) {
-            Some(beside) => beside.spawn(serving),
+        match bundle.filter(|_| is_publish_stream) {
+            Some(bundle) => bundle.spawn(serving),
             None => listener.tasks.spawn("api request", serving),
         }
     } else {
         listener.metrics.calls.inc();
         let calling = Stage::Call.of(open.during((listener.calls)(request, respond, caller)));
-        match beside {
-            Some(beside) => beside.spawn(calling),
+        match bundle {
+            Some(bundle) => bundle.spawn(calling),
             None => listener.tasks.spawn("call", calling),
         }
     }
 }
 
-/// Held while a request is open.
-pub(super) struct Open {
+/// Counts a request as in flight, and holds its memory, until it is dropped.
+pub(super) struct Open/*=>RequestGuard*/ {
     listener: Arc<Inner>,
     _counted: GaugeGuard,
     _grant: MemoryGrant,
@@ -145,22 +147,22 @@ impl Drop for Open {
     }
 }
 
-/// Says so at once: nothing more is kept of the request.
-fn too_large(bytes: usize, bytes_max: u64, respond: &mut SendResponse<Bytes>) {
+/// Rejects a request whose metadata exceeds the limit.
+fn too_large/*=>reject_large_headers*/(bytes: usize, bytes_max: u64, respond: &mut SendResponse<Bytes>) {
     const LIMIT: &str = "api.header_bytes_max";
     let message = format!("the request's metadata has {bytes} bytes, more than {LIMIT} ({bytes_max})");
     refuse(weft_api::over(ErrorCode::TooLarge, LIMIT, bytes_max, message), respond);
 }
 
-fn refuse(refusal: Error, respond: &mut SendResponse<Bytes>) {
-    // The client may have gone: then nobody reads it.
-    let _ = respond.send_response(weft_api::status(refusal).into_http::<()>(), true);
+fn refuse/*=>reject*/(error: Error, respond: &mut SendResponse<Bytes>) {
+    // Sending fails only if the client has disconnected.
+    let _ = respond.send_response(weft_api::status(error).into_http::<()>(), true);
 }
 
-/// Who asks, by the headers and the connection.
+/// Authenticates a request from its headers and its connection, and attaches its trace context.
 ///
 /// # Errors
-/// As of `Access::of_request`.
+/// Fails if the request has invalid credentials.
 pub(super) fn caller(listener: &Inner, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
     let caller = listener.access.of_request(headers, peer.certified.as_ref(), peer.remote)?;
     let caller = Caller { via: peer.via.clone(), ..caller };

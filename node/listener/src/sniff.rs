@@ -7,9 +7,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// The bytes that every HTTP/2 client sends first. Source: RFC 9113 §3.4.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The bytes read so far, which the protocol's own reader is to see again.
+/// The bytes that detection has consumed, which must be replayed to the protocol's parser.
 #[derive(Clone, Copy, Default)]
-pub(super) struct First {
+pub(super) struct First/*=>FirstBytes*/ {
     bytes: [u8; PREFACE.len()],
     count: usize,
 }
@@ -35,10 +35,10 @@ pub(super) enum Protocol {
     Unknown,
 }
 
-/// Reads until it is clear what the client speaks: at most the length of HTTP/2's preface.
+/// Reads until the client's protocol is known, and at most the length of the HTTP/2 preface.
 ///
 /// # Errors
-/// The connection's own, and its end.
+/// Fails if the read fails or the connection closes first.
 pub(super) async fn sniff(io: &mut (impl AsyncRead + Unpin)) -> io::Result<(Protocol, First)> {
     let mut first = First::default();
     loop {
@@ -53,7 +53,7 @@ pub(super) async fn sniff(io: &mut (impl AsyncRead + Unpin)) -> io::Result<(Prot
     }
 }
 
-/// `None` while more bytes may decide.
+/// Classifies the first bytes. Returns `None` if more are needed.
 fn protocol(bytes: &[u8]) -> Option<Protocol> {
     if bytes == PREFACE {
         return Some(Protocol::Http2);
@@ -61,13 +61,13 @@ fn protocol(bytes: &[u8]) -> Option<Protocol> {
     if PREFACE.starts_with(bytes) {
         return None;
     }
-    // A handshake's record of TLS 1.0 or later (RFC 8446 §5.1).
+    // A handshake record of TLS 1.0 or later (RFC 8446 §5.1).
     match bytes {
         [0x16] => return None,
         [0x16, 3, ..] => return Some(Protocol::Tls),
         _ => {}
     }
-    // A request line: a method, a space, a target: a path, an address or an asterisk.
+    // A request line is a method, a space and a target, which is a path, a URL or an asterisk.
     // RFC 9112 §2.2 allows empty lines before it.
     if matches!(bytes, [b'\n', ..] | [b'\r', b'\n', ..]) {
         return Some(Protocol::Http1);
@@ -83,14 +83,14 @@ fn protocol(bytes: &[u8]) -> Option<Protocol> {
             _ => Some(Protocol::Http1),
         },
         None if method < PREFACE.len() => None,
-        // A method may be longer than what is looked at here. If it is none, HTTP's reader says so.
+        // A method may be longer than the bytes examined here. If it is invalid, the HTTP parser rejects it.
         None => Some(Protocol::Http1),
         Some(_) => Some(Protocol::Unknown),
     }
 }
 
-/// Methods are no fixed list, and not only capitals: `M-SEARCH` is one. Source: RFC 9110 §5.6.2 and §9.1.
-fn is_of_method(byte: u8) -> bool {
+/// Whether `byte` is valid in a method, which can be any token, such as `M-SEARCH`. Source: RFC 9110 §5.6.2 and §9.1.
+fn is_of_method/*=>is_method_byte*/(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_bytes_tell_the_protocol() {
+    fn detects_protocol_from_first_bytes() {
         let cases: [(&[u8], Option<Protocol>); 21] = [
             (PREFACE, Some(Protocol::Http2)),
             (&PREFACE[..20], None),
@@ -118,7 +118,7 @@ mod tests {
             (b"\x16", None),
             (b"\x16\x02", Some(Protocol::Unknown)),
             (b"A-METHOD-THAT-IS-LONGER-", Some(Protocol::Http1)),
-            // Thrift: binary in frames and without, compact, JSON.
+            // Thrift: framed binary, unframed binary, compact and JSON.
             (b"\x00\x00\x00\x10\x80\x01\x00\x01", Some(Protocol::Unknown)),
             (b"\x80\x01\x00\x01", Some(Protocol::Unknown)),
             (b"\x82\x21\x01\x04ping", Some(Protocol::Unknown)),
@@ -135,8 +135,8 @@ mod tests {
         weft_fuzz::run(&seeds, |input| {
             let input = &input[..input.len().min(PREFACE.len())];
             let bytewise = (1..=input.len()).find_map(|count| protocol(&input[..count]));
-            assert_eq!(bytewise, protocol(input), "however the bytes come");
-            assert!(bytewise.is_some() || input.len() < PREFACE.len(), "all of them decide");
+            assert_eq!(bytewise, protocol(input), "chunking must not matter");
+            assert!(bytewise.is_some() || input.len() < PREFACE.len(), "a full buffer is always classified");
         });
     }
 }

@@ -81,7 +81,7 @@ fn nack_header(bytes: &[u8]) -> Option<FrameHeader> {
     Some(FrameHeader::Nack(nack))
 }
 
-/// A request body whose messages are checked by [`Messages`], and split if they have too many entries.
+/// A request body whose messages are checked by [`MessageLimiter`], and split if they have too many entries.
 pub(super) struct SplitMessages {
     messages: Messages,
     kinds: &'static [FrameKind],
@@ -133,7 +133,7 @@ impl SplitMessages {
     /// Returns the next bytes for the decoder, or `None` if more input is needed.
     ///
     /// # Errors
-    /// As for [`Messages::read`].
+    /// As for [`MessageLimiter::read`].
     pub(super) fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             match &mut self.state {
@@ -207,7 +207,7 @@ impl SplitMessages {
     }
 }
 
-/// How to read the message that begins with `start`, including its head. `None` if more bytes are needed to tell.
+/// How to read the message that begins with `start`, including its head. `None` if more bytes are needed to decide.
 fn state_for(kinds: &'static [FrameKind], start: &[u8]) -> Option<ReadState> {
     let ([_, length @ ..], body) = start.split_first_chunk::<HEAD_BYTES>()?;
     let length = u32::from_be_bytes(*length) as usize;

@@ -1,4 +1,4 @@
-//! Connections of clients that behave, and of those that do not.
+//! Tests of the listener with well-behaved and misbehaving clients.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,12 +32,12 @@ const WATCH: &str = "/grpc.health.v1.Health/Watch";
 const ECHO: &str = "/test.Echo/Echo";
 const POUR: &str = "/test.Echo/Pour";
 const DEAF: &str = "/test.Echo/Deaf";
-/// No test waits longer for what must happen.
+/// The longest that a test waits for a condition.
 const TIMEOUT_MS: u64 = 60_000;
 /// An empty gRPC message: not compressed, no bytes.
 const EMPTY: [u8; 5] = [0; 5];
 
-/// Hands out the other ends of the streams that a test makes.
+/// A fake socket listener that accepts the in-memory streams that a test creates.
 struct Streams(mpsc::Receiver<DuplexStream>);
 
 impl Listener for Streams {
@@ -55,8 +55,9 @@ impl Listener for Streams {
     }
 }
 
-/// A listener with a health service of its own; calls are echoed (`ECHO`), answered without end (`POUR`), or not read (`DEAF`).
-struct House {
+/// A listener with a health service, and a call handler that echoes (`ECHO`), responds endlessly (`POUR`) or does not
+/// read (`DEAF`).
+struct House/*=>TestServer*/ {
     listener: ClientListener,
     connect: mpsc::Sender<DuplexStream>,
     stop: CancellationToken,
@@ -101,11 +102,11 @@ impl House {
             .route("/silent", axum::routing::get(std::future::pending::<&'static str>))
             .route(
                 "/ws",
-                axum::routing::get(async |asked: WebSocketUpgrade| asked.protocols(["chat"]).on_upgrade(talk)),
+                axum::routing::get(async |upgrade: WebSocketUpgrade| upgrade.protocols(["chat"]).on_upgrade(talk)),
             );
         let budget = MemoryBudget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
-        let serves = ClientRoutes { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
-        let listener = ClientListener::new(serves, budget, config, tls, tasks.clone());
+        let routes = ClientRoutes { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
+        let listener = ClientListener::new(routes, budget, config, tls, tasks.clone());
         let (connect, streams) = mpsc::channel(1);
         let stop = CancellationToken::new();
         listener.serve(Box::new(Streams(streams)), stop.clone());
@@ -118,7 +119,7 @@ impl House {
         near
     }
 
-    /// An HTTP/2 client that is well.
+    /// Connects a well-behaved HTTP/2 client.
     async fn client(&self) -> SendRequest<Bytes> {
         let (client, connection) = client::handshake(self.connect().await).await.expect("a handshake");
         let hang_up = self.hang_up.clone();
@@ -131,19 +132,19 @@ impl House {
         &self.listener.inner.metrics
     }
 
-    /// Clients hang up; waits until nothing is held of any connection: what is left is the listener's own task.
-    async fn becomes_clean(&self) {
+    /// Disconnects all clients, and waits until everything but the listener's own task is released.
+    async fn becomes_clean/*=>assert_released*/(&self) {
         self.hang_up.cancel();
-        self.becomes(|house| house.held() == (0, 0, 0, 1)).await;
+        self.becomes(|server| server.held() == (0, 0, 0, 1)).await;
     }
 
-    /// Connections, requests, bytes and tasks.
+    /// Returns the numbers of open connections, requests, reserved bytes and tasks.
     fn held(&self) -> (u32, i64, i64, usize) {
         let metrics = self.metrics();
         (self.listener.connections(), metrics.open.get(), metrics.memory_bytes.get(), self.tasks.count())
     }
 
-    async fn becomes(&self, wanted: impl Fn(&House) -> bool) {
+    async fn becomes/*=>wait_until*/(&self, wanted: impl Fn(&House) -> bool) {
         for _ in 0..TIMEOUT_MS / 10 {
             if wanted(self) {
                 return;
@@ -154,8 +155,8 @@ impl House {
     }
 }
 
-/// Says what it hears.
-async fn talk(mut socket: WebSocket) {
+/// Echoes WebSocket messages.
+async fn talk/*=>echo_websocket*/(mut socket: WebSocket) {
     while let Some(Ok(message)) = socket.recv().await {
         if socket.send(message).await.is_err() {
             return;
@@ -163,7 +164,7 @@ async fn talk(mut socket: WebSocket) {
     }
 }
 
-/// A user's service.
+/// The handler that acts as a user's service.
 async fn call(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, caller: Caller) {
     if request.uri().path() == DEAF {
         let _reset = std::future::poll_fn(|context| respond.poll_reset(context)).await;
@@ -192,13 +193,13 @@ async fn call(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, ca
     let _ = out.data(Bytes::new(), true).await;
 }
 
-/// Sends bytes and returns all that comes until the listener closes.
-async fn say_to(house: &House, bytes: &[u8]) -> String {
-    let mut stream = house.connect().await;
-    stream.write_all(bytes).await.expect("it is read");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.expect("closed in order");
-    String::from_utf8_lossy(&answer).into_owned()
+/// Sends `bytes` on a new connection, and returns the listener's output until it closes.
+async fn say_to/*=>exchange*/(server: &House, bytes: &[u8]) -> String {
+    let mut stream = server.connect().await;
+    stream.write_all(bytes).await.expect("a write");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.expect("an orderly close");
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 fn request(path: &str) -> Request<()> {
@@ -206,15 +207,15 @@ fn request(path: &str) -> Request<()> {
     request.header("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01").body(()).expect("good")
 }
 
-fn ask(client: &mut SendRequest<Bytes>, path: &str, body: &[u8]) -> (ResponseFuture, SendStream<Bytes>) {
-    let (answer, mut stream) = client.send_request(request(path), false).expect("the client is ready");
+fn ask/*=>send_request*/(client: &mut SendRequest<Bytes>, path: &str, body: &[u8]) -> (ResponseFuture, SendStream<Bytes>) {
+    let (response, mut stream) = client.send_request(request(path), false).expect("the client is ready");
     stream.send_data(Bytes::copy_from_slice(body), true).expect("the stream is open");
-    (answer, stream)
+    (response, stream)
 }
 
-/// The whole answer: its body and its gRPC status.
-async fn whole(answer: ResponseFuture) -> Result<(BytesMut, String), h2::Error> {
-    let (head, mut body) = answer.await?.into_parts();
+/// Reads a response to its end, and returns its body and gRPC status.
+async fn whole/*=>read_response*/(response: ResponseFuture) -> Result<(BytesMut, String), h2::Error> {
+    let (head, mut body) = response.await?.into_parts();
     let mut data = BytesMut::new();
     while let Some(part) = body.data().await {
         let part = part?;
@@ -226,7 +227,7 @@ async fn whole(answer: ResponseFuture) -> Result<(BytesMut, String), h2::Error> 
     Ok((data, status.map(|status| status.to_str().expect("digits").to_owned()).unwrap_or_default()))
 }
 
-/// The health of the node, asked over `client`: one small request of Weft's own.
+/// Makes a health check, as an example of a small built-in request.
 async fn check(client: &mut SendRequest<Bytes>) -> Result<(), h2::Error> {
     let (body, status) = whole(ask(client, CHECK, &EMPTY).0).await?;
     assert_eq!((&body[..], &*status), (&[0, 0, 0, 0, 2, 8, 1][..], "0"));
@@ -234,21 +235,21 @@ async fn check(client: &mut SendRequest<Bytes>) -> Result<(), h2::Error> {
 }
 
 #[tokio::test]
-async fn own_requests_and_calls_go_their_ways() {
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
-    check(&mut client).await.expect("an answer");
-    let (_, status) = whole(ask(&mut client, "/grpc.health.v1.Health/Nothing", &EMPTY).0).await.expect("an answer");
+async fn dispatches_builtin_requests_and_proxied_calls() {
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
+    check(&mut client).await.expect("a response");
+    let (_, status) = whole(ask(&mut client, "/grpc.health.v1.Health/Nothing", &EMPTY).0).await.expect("a response");
     assert_eq!(status, "12");
     echoes(&mut client).await;
-    assert_eq!((house.metrics().requests.get(), house.metrics().calls.get()), (2, 1));
-    house.becomes_clean().await;
+    assert_eq!((server.metrics().requests.get(), server.metrics().calls.get()), (2, 1));
+    server.becomes_clean().await;
 }
 
-/// A large request comes back.
+/// Asserts that a large request is echoed.
 async fn echoes(client: &mut SendRequest<Bytes>) {
     let large = vec![5; 300_000];
-    let (answer, mut stream) = client.send_request(request(ECHO), false).expect("ready");
+    let (response, mut stream) = client.send_request(request(ECHO), false).expect("ready");
     let send = async {
         for part in large.chunks(50_000) {
             stream.reserve_capacity(part.len());
@@ -257,9 +258,9 @@ async fn echoes(client: &mut SendRequest<Bytes>) {
         stream.send_data(Bytes::new(), true).expect("open");
     };
     let head = async {
-        let answer = answer.await.expect("an answer");
-        assert_eq!(answer.headers()["trace"], "4bf92f3577b34da6a3ce929d0e0e4736");
-        let mut body = answer.into_body();
+        let response = response.await.expect("a response");
+        assert_eq!(response.headers()["trace"], "4bf92f3577b34da6a3ce929d0e0e4736");
+        let mut body = response.into_body();
         let mut bytes = 0;
         while let Some(part) = body.data().await {
             let part = part.expect("data");
@@ -272,38 +273,38 @@ async fn echoes(client: &mut SendRequest<Bytes>) {
 }
 
 #[tokio::test]
-async fn uploads_that_nobody_reads_stop_nothing_else_of_their_client() {
+async fn unread_uploads_do_not_block_other_streams() {
     const UPLOADS: usize = 300;
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
     let mut held = Vec::new();
     for _ in 0..UPLOADS {
         client = client.ready().await.expect("ready");
-        let (answer, mut stream) = client.send_request(request(DEAF), false).expect("ready");
+        let (response, mut stream) = client.send_request(request(DEAF), false).expect("ready");
         stream.send_data(Bytes::from(vec![1; 5 << 20]), true).expect("open");
-        held.push((answer, stream));
+        held.push((response, stream));
     }
     for _ in 0..3 {
         let echoed = tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), echoes(&mut client)).await;
         echoed.expect("it does not wait for others");
     }
-    check(&mut client).await.expect("the node's own services answer");
-    let bytes = house.metrics().memory_bytes.get();
+    check(&mut client).await.expect("the node's own services respond");
+    let bytes = server.metrics().memory_bytes.get();
     assert!(bytes < 300 << 20, "{bytes}");
     drop(held);
-    // What the client was granted is taken back with the connection.
-    house.becomes(|house| house.metrics().open.get() == 0).await;
-    house.becomes_clean().await;
+    // The widened window is released only when the connection closes.
+    server.becomes(|server| server.metrics().open.get() == 0).await;
+    server.becomes_clean().await;
 }
 
 #[tokio::test]
 async fn an_idle_stream_continues_after_unread_uploads_shrink_the_stream_window() {
     /// Too little for a window update, and more than the stream window will be.
     const SENT: usize = 150_000;
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
-    let (answer, mut idle) = client.send_request(request(ECHO), false).expect("ready");
-    let mut echoed = answer.await.expect("an answer").into_body();
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
+    let (response, mut idle) = client.send_request(request(ECHO), false).expect("ready");
+    let mut echoed = response.await.expect("a response").into_body();
     let mut echo = async |bytes: usize| {
         idle.send_data(Bytes::from(vec![5; bytes]), false).expect("open");
         let mut left = bytes;
@@ -317,93 +318,93 @@ async fn an_idle_stream_continues_after_unread_uploads_shrink_the_stream_window(
     let mut uploads = Vec::new();
     for _ in 0..600 {
         client = client.ready().await.expect("ready");
-        let (answer, mut stream) = client.send_request(request(DEAF), false).expect("ready");
+        let (response, mut stream) = client.send_request(request(DEAF), false).expect("ready");
         stream.send_data(Bytes::from_static(&[1; 256 << 10]), false).expect("open");
-        uploads.push((answer, stream));
+        uploads.push((response, stream));
     }
     // A connection window of 256 MiB has stream windows of 128 KiB.
-    house.becomes(|house| house.metrics().memory_bytes.get() > 256 << 20).await;
+    server.becomes(|server| server.metrics().memory_bytes.get() > 256 << 20).await;
     check(&mut client).await.expect("the client has applied the new settings");
     tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), echo(SENT)).await.expect("the stream gets a window update");
 }
 
 #[tokio::test]
 async fn deadlines_and_resets_end_requests() {
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
     let mut late = request(WATCH);
     late.headers_mut().insert("grpc-timeout", "500m".parse().expect("good"));
-    let (answer, mut stream) = client.send_request(late, false).expect("ready");
+    let (response, mut stream) = client.send_request(late, false).expect("ready");
     stream.send_data(Bytes::from_static(&EMPTY), true).expect("open");
-    let error = whole(answer).await.expect_err("a watch has no end of its own");
+    let error = whole(response).await.expect_err("a watch has no end of its own");
     assert_eq!(error.reason(), Some(Reason::CANCEL));
-    let (answer, mut stream) = ask(&mut client, WATCH, &EMPTY);
-    let open = answer.await.expect("a head");
-    assert_eq!(house.metrics().open.get(), 1);
+    let (response, mut stream) = ask(&mut client, WATCH, &EMPTY);
+    let open = response.await.expect("a head");
+    assert_eq!(server.metrics().open.get(), 1);
     stream.send_reset(Reason::CANCEL);
     drop(open);
-    check(&mut client).await.expect("the connection goes on");
-    house.becomes_clean().await;
+    check(&mut client).await.expect("the connection stays open");
+    server.becomes_clean().await;
 }
 
 #[tokio::test]
 async fn other_protocols_get_a_page_or_nothing() {
-    let house = House::open(ApiConfig::default());
-    let say = async |bytes: &[u8]| say_to(&house, bytes).await;
-    let page = say(b"GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await;
+    let server = House::open(ApiConfig::default());
+    let send = async |bytes: &[u8]| say_to(&server, bytes).await;
+    let page = send(b"GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await;
     assert!(page.starts_with("HTTP/1.1 200") && page.contains("This is Weft"), "{page}");
     let post = b"POST / HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
-    assert!(say(post).await.starts_with("HTTP/1.1 405"));
-    let unread = say(b"POST / HTTP/1.1\r\nhost: n\r\ncontent-length: 5\r\n\r\n").await;
+    assert!(send(post).await.starts_with("HTTP/1.1 405"));
+    let unread = send(b"POST / HTTP/1.1\r\nhost: n\r\ncontent-length: 5\r\n\r\n").await;
     assert!(unread.starts_with("HTTP/1.1 405") && unread.contains("connection: close"), "{unread}");
-    let unreadable = say(b"GET /a b HTTP/1.1\r\nhost: n\r\n\r\n").await;
+    let unreadable = send(b"GET /a b HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(unreadable.starts_with("HTTP/1.1 400") && unreadable.contains("percent-encoding"), "{unreadable}");
-    // More than the listener has to read to know: the connection ends in order all the same.
-    let encrypted = say(&[b"\x16\x03\x01\x02\x00".as_slice(), &[1; 512]].concat()).await;
+    // The client sends more than the listener reads, and the connection must still close gracefully.
+    let encrypted = send(&[b"\x16\x03\x01\x02\x00".as_slice(), &[1; 512]].concat()).await;
     assert!(encrypted.starts_with("HTTP/1.1 400") && encrypted.contains("does not use TLS"), "{encrypted}");
-    assert_eq!(say(b"INVALID CONNECTION PREFACE\r\n\r\n").await, "");
-    let refused = [Refusal::Tls, Refusal::Protocol].map(|reason| house.metrics().refused_count(reason));
+    assert_eq!(send(b"INVALID CONNECTION PREFACE\r\n\r\n").await, "");
+    let refused = [Refusal::Tls, Refusal::Protocol].map(|reason| server.metrics().refused_count(reason));
     assert_eq!(refused, [1, 1]);
-    assert_eq!(house.metrics().http1_connections.get(), 4);
-    house.becomes_clean().await;
-    let house = House::open(ApiConfig { handshake_timeout: Duration::from_millis(50), ..ApiConfig::default() });
-    let say = async |bytes: &[u8]| say_to(&house, bytes).await;
-    assert_eq!(say(b"").await, "", "cut off after the handshake's time");
-    assert_eq!(say(b"PRI * HTTP/2.0\r\n\r\n").await, "");
-    house.becomes_clean().await;
+    assert_eq!(server.metrics().http1_connections.get(), 4);
+    server.becomes_clean().await;
+    let server = House::open(ApiConfig { handshake_timeout: Duration::from_millis(50), ..ApiConfig::default() });
+    let send = async |bytes: &[u8]| say_to(&server, bytes).await;
+    assert_eq!(send(b"").await, "", "closed after the handshake timeout");
+    assert_eq!(send(b"PRI * HTTP/2.0\r\n\r\n").await, "");
+    server.becomes_clean().await;
 }
 
 #[tokio::test]
 async fn a_node_that_stops_lets_calls_end() {
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
-    let (answer, mut stream) = client.send_request(request(ECHO), false).expect("ready");
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
+    let (response, mut stream) = client.send_request(request(ECHO), false).expect("ready");
     stream.send_data(Bytes::from_static(b"one"), false).expect("open");
-    let mut body = answer.await.expect("a head").into_body();
-    house.stop.cancel();
+    let mut body = response.await.expect("a head").into_body();
+    server.stop.cancel();
     stream.send_data(Bytes::from_static(b"two"), true).expect("open");
     let mut echoed = BytesMut::new();
     while let Some(part) = body.data().await {
         echoed.extend_from_slice(&part.expect("data"));
     }
     assert_eq!(&echoed[..], b"onetwo");
-    assert!(client.clone().ready().await.is_err() || check(&mut client).await.is_err(), "nothing new is taken");
+    assert!(client.clone().ready().await.is_err() || check(&mut client).await.is_err(), "new requests are rejected");
     drop((client, stream, body));
-    house.hang_up.cancel();
-    house.becomes(|house| house.held() == (0, 0, 0, 0)).await;
+    server.hang_up.cancel();
+    server.becomes(|server| server.held() == (0, 0, 0, 0)).await;
 }
 
 #[tokio::test]
-async fn what_is_no_grpc_is_told_so_in_http() {
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
+async fn non_grpc_request_to_grpc_path_gets_http_error() {
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
     let mut answered = async |method: &str, uri: &str, kind: &str| {
         let request = Request::builder().method(method).uri(uri).header("content-type", kind).body(()).expect("good");
-        let answer = client.send_request(request, true).expect("ready").0.await.expect("an answer");
-        let status = answer.status().as_u16();
-        let text = answer.into_body().data().await.transpose().expect("it is whole");
-        let says = text.as_ref().is_some_and(|text| text.starts_with(b"the "));
-        assert_eq!(says, status != 200 && method != "HEAD", "{method} {uri} as {kind}: {text:?}");
+        let response = client.send_request(request, true).expect("ready").0.await.expect("a response");
+        let status = response.status().as_u16();
+        let text = response.into_body().data().await.transpose().expect("it is whole");
+        let has_message = text.as_ref().is_some_and(|text| text.starts_with(b"the "));
+        assert_eq!(has_message, status != 200 && method != "HEAD", "{method} {uri} as {kind}: {text:?}");
         status
     };
     for path in [CHECK, ECHO] {
@@ -416,10 +417,10 @@ async fn what_is_no_grpc_is_told_so_in_http() {
         }
     }
     assert_eq!(answered("CONNECT", "node:80", "application/grpc").await, 501);
-    assert_eq!((house.metrics().requests.get(), house.metrics().calls.get()), (0, 0), "nobody served one");
+    assert_eq!((server.metrics().requests.get(), server.metrics().calls.get()), (0, 0), "no request was dispatched");
     let uri = format!("http://node{ECHO}");
     for kind in ["application/grpc+proto", "application/grpc;charset=utf-8", "Application/GRPC"] {
         assert_eq!(answered("POST", &uri, kind).await, 200, "{kind}");
     }
-    house.becomes_clean().await;
+    server.becomes_clean().await;
 }

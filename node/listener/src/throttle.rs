@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Over all connections, one request is refused in this time.
+/// The minimum interval between rejections, across all connections.
 const INTERVAL: Duration = Duration::from_micros(100);
-/// How long a connection is left alone at most: its other requests wait as well.
+/// The maximum time for which a connection is paused. It is short because its other requests wait too.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Spreads the refusals of all connections over time.
+/// Limits the rate of rejections across all connections.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(super) struct Refusals/*=>RejectionThrottle*/ {
     due: Mutex<Option<Instant>>,
 }
 
 impl Refusals {
-    /// A request has been refused `now`: returns when its connection is to be read again.
+    /// Records a rejection at `now`, and returns when its connection may be read again.
     pub(super) fn next(&self, now: Instant) -> Instant {
         let mut due = self.due.lock();
         let next = due.map_or(now, |due| due.max(now)) + INTERVAL;
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_spread_over_all_connections_and_none_waits_for_long() {
+    fn spaces_rejections_and_caps_the_pause() {
         let refusals = Refusals::default();
         let now = Instant::now();
         assert_eq!(refusals.next(now), now + INTERVAL);
@@ -38,6 +38,6 @@ mod tests {
         let last = (0..5_000).map(|_| refusals.next(now)).last();
         assert_eq!(last, Some(now + PAUSE_MAX));
         let later = now + Duration::from_secs(1);
-        assert_eq!(refusals.next(later), later + INTERVAL, "what is over costs nothing");
+        assert_eq!(refusals.next(later), later + INTERVAL, "past rejections cause no delay");
     }
 }

@@ -33,23 +33,23 @@ use super::handshake::Peer;
 use super::stream_windows::TrackedWindow;
 use super::{Inner, Open, Refusal, http_requests};
 
-/// What a client may call the protocol.
+/// The value of `:protocol` for a WebSocket.
 const WEBSOCKET: &str = "websocket";
-/// Bytes between the two protocols, each way.
+/// The capacity, in each direction, of the pipe between the HTTP/2 stream and the HTTP/1.1 connection.
 const PIPE_BYTES: usize = 16 << 10;
-/// What a socket costs beside its request: the pipe, and what is read and written at its ends.
+/// A WebSocket's memory cost in addition to its request: the pipe, and the buffers at both of its ends.
 const SOCKET_BYTES: u64 = 6 * PIPE_BYTES as u64;
-/// HTTP/1.1 asks for a key, so that no old answer of a cache is taken for one. There is no cache within a node.
+/// A fixed `Sec-WebSocket-Key`. The key exists to detect cached responses, and there is no cache within a node.
 const KEY: HeaderValue = HeaderValue::from_static("d2l0aGluIGEgbm9kZSEhIQ==");
 
 /// Whether a request opens a WebSocket.
-pub(super) fn is_asked<T>(request: &Request<T>) -> bool {
+pub(super) fn is_asked/*=>is_extended_connect*/<T>(request: &Request<T>) -> bool {
     let protocol = request.extensions().get::<h2::ext::Protocol>();
     request.method() == Method::CONNECT
         && protocol.is_some_and(|protocol| protocol.as_str().eq_ignore_ascii_case(WEBSOCKET))
 }
 
-/// Runs a WebSocket as a task of its own.
+/// Serves a WebSocket in its own task.
 pub(super) fn dispatch(
     listener: &Arc<Inner>,
     request: Request<RecvStream>,
@@ -58,20 +58,21 @@ pub(super) fn dispatch(
     window: Option<TrackedWindow>,
 ) {
     let admitted = http_requests::admit(listener, &request).and_then(|open| {
-        let room = listener.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(listener))?;
-        // Behind it may be a connection to an instance: there are as many of those as clients have connections of their own.
-        let place = Open::take(listener).ok_or_else(|| no_place(listener))?;
-        Ok((open.with_window(window), room, place))
+        let grant = listener.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(listener))?;
+        // A proxied WebSocket occupies a connection to an instance, so it counts against the connection limit.
+        let slot = Open::take(listener).ok_or_else(|| no_place(listener))?;
+        Ok((open.with_window(window), grant, slot))
     });
-    let (listener, tasks) = (listener.clone(), listener.tasks.clone());
+    let tasks = listener.tasks.clone();
+    let listener = listener.clone();
     let serving = async move {
-        let ended = match admitted {
+        let outcome = match admitted {
             Ok(_held) => serve(&listener, request, &mut respond, peer).await,
-            Err(refusal) => {
-                body::send(refusal.into_response(), &mut respond, listener.config.stream_write_timeout).await
+            Err(problem) => {
+                body::send(problem.into_response(), &mut respond, listener.config.stream_write_timeout).await
             }
         };
-        if ended == Err(BodySendError::Stalled) {
+        if outcome == Err(BodySendError::Stalled) {
             listener.metrics.stalled.inc();
             respond.send_reset(h2::Reason::CANCEL);
         }
@@ -79,8 +80,8 @@ pub(super) fn dispatch(
     tasks.spawn("websocket over http/2", serving);
 }
 
-/// Counts and says that there are as many connections as there may be.
-fn no_place(listener: &Inner) -> Problem {
+/// Counts a WebSocket that is rejected at the connection limit, and returns the error.
+fn no_place/*=>connection_limit_error*/(listener: &Inner) -> Problem {
     const LIMIT: &str = "api.connections_max";
     listener.metrics.refused(Refusal::Connections);
     let max = listener.config.connections_max;
@@ -88,7 +89,7 @@ fn no_place(listener: &Inner) -> Problem {
     over(ErrorCode::Overloaded, LIMIT, max.into(), message).into()
 }
 
-/// Brings a request to the router over a connection of memory, and what both say to each other.
+/// Sends the request to the router over an in-memory HTTP/1.1 connection, then relays data in both directions.
 async fn serve(
     listener: &Arc<Inner>,
     request: Request<RecvStream>,
@@ -96,10 +97,10 @@ async fn serve(
     peer: Peer,
 ) -> Result<(), BodySendError> {
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
-    let served = listener.clone();
+    let shared_listener = listener.clone();
     let timeout = listener.config.stream_write_timeout;
     let service = service_fn(move |request: Request<Incoming>| {
-        let listener = served.clone();
+        let listener = shared_listener.clone();
         let peer = peer.clone();
         async move { Ok::<_, Infallible>(http_requests::answer(&listener, request, &peer).await) }
     });
@@ -111,41 +112,41 @@ async fn serve(
         .handshake(TokioIo::new(near))
         .await;
     let Ok((mut requests, client)) = client else { return Err(BodySendError::Gone) };
-    // Both ends go on while the talk does, and are through with it once it is a WebSocket.
+    // Drive both ends of the HTTP/1.1 connection. They finish at the upgrade, but the relay must continue.
     let plumbing = async {
         let _ended = tokio::join!(server.with_upgrades(), client.with_upgrades());
         pending().await
     };
-    let talking = async {
-        let (request, said) = to_http1(request);
-        let asked = requests.send_request(request);
-        match http_requests::unless_gone(asked, &InterimResponses::default(), respond)
+    let relaying = async {
+        let (request, client_data) = to_http1(request);
+        let sent = requests.send_request(request);
+        match http_requests::unless_gone(sent, &InterimResponses::default(), respond)
             .await
             .ok_or(BodySendError::Gone)?
         {
-            Ok(answer) => talk(answer, said, respond, timeout).await,
+            Ok(response) => talk(response, client_data, respond, timeout).await,
             Err(error) => {
                 let message = format!("the request is invalid: {error}");
-                let refusal = Problem::of_http(StatusCode::BAD_REQUEST, message).into_response();
-                body::send(refusal, respond, timeout).await
+                let problem = Problem::of_http(StatusCode::BAD_REQUEST, message).into_response();
+                body::send(problem, respond, timeout).await
             }
         }
     };
     tokio::select! {
         biased;
-        ended = talking => ended,
-        ended = plumbing => ended,
+        outcome = relaying => outcome,
+        outcome = plumbing => outcome,
     }
 }
 
-/// The request as HTTP/1.1 has it, and what the client says once it is answered.
+/// Converts the request to an HTTP/1.1 upgrade. Also returns its body, which carries the client's frames.
 fn to_http1(request: Request<RecvStream>) -> (Request<Empty<Bytes>>, Received) {
-    let (head, said) = request.into_parts();
-    let mut asked = Request::new(Empty::new());
-    *asked.uri_mut() = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-    let headers = asked.headers_mut();
+    let (head, body) = request.into_parts();
+    let mut upgrade = Request::new(Empty::new());
+    *upgrade.uri_mut() = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    let headers = upgrade.headers_mut();
     *headers = head.headers;
-    // The authority is what counts, as everywhere over HTTP/2.
+    // In HTTP/2, `:authority` overrides `Host`.
     if let Some(host) = head.uri.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
         headers.insert(HOST, host);
     }
@@ -153,55 +154,55 @@ fn to_http1(request: Request<RecvStream>) -> (Request<Empty<Bytes>>, Received) {
     headers.insert(UPGRADE, HeaderValue::from_static(WEBSOCKET));
     headers.insert(SEC_WEBSOCKET_KEY, KEY);
     headers.entry(SEC_WEBSOCKET_VERSION).or_insert(HeaderValue::from_static("13"));
-    (asked, Received::of_http(said))
+    (upgrade, Received::of_http(body))
 }
 
-async fn talk(
-    mut answer: Response<Incoming>,
-    said: Received,
+async fn talk/*=>relay*/(
+    mut response: Response<Incoming>,
+    client_data: Received,
     respond: &mut SendResponse<Bytes>,
     timeout: std::time::Duration,
 ) -> Result<(), BodySendError> {
-    let opened = match answer.status() {
-        StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(&mut answer).await.ok(),
+    let opened = match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(&mut response).await.ok(),
         _ => None,
     };
-    let (mut head, body) = answer.into_parts();
+    let (mut head, body) = response.into_parts();
     for name in OF_CONNECTION.iter().chain(&[SEC_WEBSOCKET_ACCEPT]) {
         head.headers.remove(name);
     }
     let Some(opened) = opened else {
         if head.status.is_informational() || head.status.is_success() {
-            // Over HTTP/2 that would say that it is open.
-            let refusal = Problem::of_http(StatusCode::BAD_REQUEST, "this path does not support WebSocket: use GET");
-            return body::send(refusal.into_response(), respond, timeout).await;
+            // In HTTP/2, a success status would mean that the WebSocket is open.
+            let problem = Problem::of_http(StatusCode::BAD_REQUEST, "this path does not support WebSocket: use GET");
+            return body::send(problem.into_response(), respond, timeout).await;
         }
-        // It is refused, and the client told why.
+        // Forward the handler's error response.
         return body::send(Response::from_parts(head, body), respond, timeout).await;
     };
     head.status = StatusCode::OK;
     let (read, write) = tokio::io::split(TokioIo::new(opened));
-    let heard = Body::from_stream(ReaderStream::with_capacity(read, PIPE_BYTES));
+    let server_data = Body::from_stream(ReaderStream::with_capacity(read, PIPE_BYTES));
     let up = async {
-        pass_on(said, write).await;
+        pass_on(client_data, write).await;
         pending().await
     };
-    let down = pin!(body::send(Response::from_parts(head, heard), respond, timeout));
+    let down = pin!(body::send(Response::from_parts(head, server_data), respond, timeout));
     tokio::select! {
         biased;
-        ended = down => ended,
-        ended = up => ended,
+        outcome = down => outcome,
+        outcome = up => outcome,
     }
 }
 
-/// What the client says.
-async fn pass_on(mut said: Received, mut to: WriteHalf<TokioIo<hyper::upgrade::Upgraded>>) {
-    while let Some(Ok(frame)) = said.frame().await {
+/// Copies the client's data to the upgraded connection.
+async fn pass_on/*=>forward_client_data*/(mut body: Received, mut to: WriteHalf<TokioIo<hyper::upgrade::Upgraded>>) {
+    while let Some(Ok(frame)) = body.frame().await {
         let data = frame.into_data().unwrap_or_default();
         if to.write_all(&data).await.is_err() || to.flush().await.is_err() {
             return;
         }
     }
-    // Who has gone needs no end.
+    // If this fails, the handler has already closed the connection.
     let _ = to.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! HTTP/2 frames as they are on the wire, for clients that no library would make.
+//! Raw HTTP/2 frames, for behaviour that no client library produces.
 
 use super::sniff;
 
@@ -20,12 +20,13 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// What a client sends first, with settings of its own.
+/// Encodes a client's preface and its SETTINGS frame.
 pub(super) fn hello(settings: &[u8]) -> Vec<u8> {
     [sniff::PREFACE.to_vec(), frame(SETTINGS, 0, 0, settings)].concat()
 }
 
-/// The head of a POST to `path`, without compression (RFC 7541 §6.2.2; the first four are in the static table).
+/// Encodes the HEADERS frame of a gRPC POST to `path`, without compression (RFC 7541 §6.2.2). All names are from the
+/// static table.
 pub(super) fn head(stream: u32, path: &str, flags: u8) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
     let kind = [vec![0x0f, 0x10], text("application/grpc")].concat();

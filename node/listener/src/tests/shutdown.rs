@@ -1,4 +1,4 @@
-//! Nodes that stop: clients are told, and lose nothing.
+//! Tests that a graceful shutdown notifies clients and loses no requests.
 
 use tokio::io::ReadHalf;
 
@@ -6,10 +6,10 @@ use super::frames::*;
 use super::*;
 
 const NO_ERROR: u32 = 0;
-/// What a client says before it has read anything.
+/// The last stream ID in the first GOAWAY of a graceful shutdown, which excludes no stream.
 const STREAM_LAST_MAX: u32 = u32::MAX >> 1;
 
-/// The next frame of this type: its stream and its payload. Others are passed over.
+/// Skips to the next frame of type `kind`, and returns its stream ID and payload.
 async fn next(read: &mut ReadHalf<DuplexStream>, kind: u8) -> (u32, Vec<u8>) {
     loop {
         let mut head = [0; 9];
@@ -26,34 +26,34 @@ fn number(bytes: &[u8]) -> u32 {
     u32::from_be_bytes(bytes[..4].try_into().expect("four bytes"))
 }
 
-/// A client may confirm that it has read the farewell before it sends calls that it had begun by then, as gRPC's C core does.
+/// A client may acknowledge the GOAWAY's ping before it sends calls that it had already started, as gRPC's C core does.
 #[tokio::test]
-async fn calls_that_come_too_late_end_no_others() {
-    let house = House::open(ApiConfig::default());
-    let (mut read, mut write) = tokio::io::split(house.connect().await);
-    write.write_all(&[hello(&[]), head(1, ECHO, 0)].concat()).await.expect("it is read");
+async fn late_calls_do_not_fail_accepted_calls() {
+    let server = House::open(ApiConfig::default());
+    let (mut read, mut write) = tokio::io::split(server.connect().await);
+    write.write_all(&[hello(&[]), head(1, ECHO, 0)].concat()).await.expect("a write");
     assert_eq!(next(&mut read, HEADERS).await.0, 1);
-    house.stop.cancel();
-    let (_, farewell) = next(&mut read, GOAWAY).await;
-    assert_eq!((number(&farewell), number(&farewell[4..])), (STREAM_LAST_MAX, NO_ERROR));
+    server.stop.cancel();
+    let (_, goaway) = next(&mut read, GOAWAY).await;
+    assert_eq!((number(&goaway), number(&goaway[4..])), (STREAM_LAST_MAX, NO_ERROR));
     let (_, ping) = next(&mut read, PING).await;
-    write.write_all(&frame(PING, ACK, 0, &ping)).await.expect("it is read");
+    write.write_all(&frame(PING, ACK, 0, &ping)).await.expect("a write");
     let (_, last) = next(&mut read, GOAWAY).await;
     assert_eq!((number(&last), number(&last[4..])), (1, NO_ERROR));
 
     let window = |stream| frame(WINDOW_UPDATE, 0, stream, &9u32.to_be_bytes());
     let late = [head(3, ECHO, 0), window(3), frame(DATA, 0, 3, b"late"), window(1), window(0)].concat();
-    // However it is cut.
+    // Split the frames at arbitrary positions.
     for part in late.chunks(5) {
-        write.write_all(part).await.expect("it is read");
+        write.write_all(part).await.expect("a write");
         tokio::task::yield_now().await;
     }
-    write.write_all(&frame(DATA, END_STREAM, 1, b"in time")).await.expect("it is read");
+    write.write_all(&frame(DATA, END_STREAM, 1, b"in time")).await.expect("a write");
     assert_eq!(next(&mut read, DATA).await, (1, b"in time".to_vec()));
     let mut rest = Vec::new();
-    read.read_to_end(&mut rest).await.expect("it ends in order");
+    read.read_to_end(&mut rest).await.expect("an orderly close");
     drop((read, write));
-    house.becomes(|house| house.held() == (0, 0, 0, 0)).await;
+    server.becomes(|server| server.held() == (0, 0, 0, 0)).await;
 }
 
 /// Late calls can share a read with the PING acknowledgement, and so arrive before the final GOAWAY is written.
@@ -61,11 +61,11 @@ async fn calls_that_come_too_late_end_no_others() {
 async fn late_calls_sent_with_the_ping_acknowledgement_do_not_fail_accepted_calls() {
     const INITIAL_WINDOW_ZERO: [u8; 6] = [0, 4, 0, 0, 0, 0];
     for chunk_bytes in (1..=100).rev().chain([usize::MAX]) {
-        let house = House::open(ApiConfig::default());
-        let (mut read, mut write) = tokio::io::split(house.connect().await);
+        let server = House::open(ApiConfig::default());
+        let (mut read, mut write) = tokio::io::split(server.connect().await);
         write.write_all(&[hello(&INITIAL_WINDOW_ZERO), head(1, ECHO, 0)].concat()).await.unwrap();
         assert_eq!(next(&mut read, HEADERS).await.0, 1);
-        house.stop.cancel();
+        server.stop.cancel();
         let (_, ping) = next(&mut read, PING).await;
 
         let window = |stream| frame(WINDOW_UPDATE, 0, stream, &9u32.to_be_bytes());
@@ -90,19 +90,19 @@ async fn late_calls_sent_with_the_ping_acknowledgement_do_not_fail_accepted_call
 
 #[tokio::test]
 async fn a_listener_has_finished_when_its_clients_have_hung_up() {
-    let house = House::open(ApiConfig::default());
-    let mut client = house.client().await;
-    check(&mut client).await.expect("an answer");
-    // One that has said nothing yet is not waited for.
-    let silent = house.connect().await;
+    let server = House::open(ApiConfig::default());
+    let mut client = server.client().await;
+    check(&mut client).await.expect("a response");
+    // Shutdown does not wait for a client that has sent nothing.
+    let silent = server.connect().await;
     // The listener's own task, one for each connection, and the client's.
-    house.becomes(|house| house.tasks.count() == 4).await;
-    house.stop.cancel();
+    server.becomes(|server| server.tasks.count() == 4).await;
+    server.stop.cancel();
     let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
-    assert_eq!(house.listener.finished(deadline).await, 0);
-    assert_eq!(house.listener.connections(), 0);
+    assert_eq!(server.listener.finished(deadline).await, 0);
+    assert_eq!(server.listener.connections(), 0);
     assert!(Instant::now() < deadline);
     drop((client, silent));
-    house.hang_up.cancel();
-    house.becomes(|house| house.held() == (0, 0, 0, 0)).await;
+    server.hang_up.cancel();
+    server.becomes(|server| server.held() == (0, 0, 0, 0)).await;
 }
