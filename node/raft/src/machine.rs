@@ -96,7 +96,7 @@ impl Machine {
     async fn write(&self, write: Write) {
         let exclusive = self.0.writing.clone().lock_owned().await;
         let shared = self.0.clone();
-        self.0.tasks.spawn("cannot write applied entries", async move {
+        self.0.tasks.spawn("raft apply write", async move {
             written(&shared, write).await;
             drop(exclusive);
         });

@@ -20,12 +20,12 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;
 
-/// The feature level that knows what HANDLED leaves in a shard.
+/// The feature level at which replicas can store the state of HANDLED publishes.
 const HANDLED_SINCE: u32 = 2;
 /// The feature level at which replicas deduplicate delayed events.
 const DEDUP_DELAYED_SINCE: u32 = 3;
 
-/// Checks a batch and queues it; resolves to its receipt. Whatever can be said at once is an error at once.
+/// Validates a batch and queues it. Returns a future of its receipt, or an error if it can be rejected immediately.
 pub(super) fn append(
     replica: &Arc<ShardReplica>,
     append: ForwardAppend,
@@ -71,21 +71,22 @@ pub(super) fn append(
         reply,
         permit: None,
     });
-    // Its place is that of this call, whoever is polled first; the room is waited for there.
-    let place = replica.queue.enter(work);
+    // Enqueue before returning, so that the order is that of the calls and not of the polls. A batch that must wait for
+    // capacity keeps its position.
+    let slot = replica.queue.enter(work);
     let stored = async move {
         if let Some(queued) = queued {
             return Ok(queued);
         }
         outcome.await.unwrap_or_else(|_| Err(outcome_unknown("the shard leader is shutting down")))
     };
-    let Some(mut place) = place else { return Ok(Box::pin(stored)) };
+    let Some(mut slot) = slot else { return Ok(Box::pin(stored)) };
     let replica = replica.clone();
     Ok(Box::pin(async move {
         let config = &replica.shared.config;
-        let waited = tokio::time::timeout(config.queue_timeout, place.admitted()).await;
+        let waited = tokio::time::timeout(config.queue_timeout, slot.admitted()).await;
         let full = replica.queue.is_full(bytes);
-        if waited.is_ok() || !place.give_up() {
+        if waited.is_ok() || !slot.give_up() {
             return stored.await;
         }
         replica.shared.metrics.overloaded.inc();
@@ -171,7 +172,7 @@ fn check_skipped(view: &ClusterView, append: &ForwardAppend, batch: Option<&Batc
     Ok(())
 }
 
-/// Delays and times to live are of feature level 2: older nodes would store such a batch at once, and for ever.
+/// Delays and TTLs require feature level 2. Older nodes would publish such a batch immediately and never expire it.
 fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
     let due = batch.header().log_time_ms;
     if view.registry.level() < 2 && (due != 0 || batch.envelopes().any(|envelope| envelope.ttl_s != 0)) {
@@ -183,7 +184,7 @@ fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Res
     Ok(())
 }
 
-/// Rejects the features that a delayed batch cannot use. A delivery time in the past is no delay.
+/// Rejects the features that a delayed batch cannot use. A delivery time in the past does not count as a delay.
 fn check_delay(
     view: &ClusterView,
     replica: &ShardReplica,
@@ -204,7 +205,10 @@ fn check_delay(
     Ok(())
 }
 
-/// Where ids count, a batch is new or it is not: one that is both has no receipt. And each replica reads the id.
+/// On a deduplicating topic, an event with an ID must be alone in an uncompressed batch.
+///
+/// A batch has one receipt, so it cannot mix new events with duplicates. Every replica reads the ID when it applies the
+/// batch, so the batch must not be compressed.
 fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_plain = batch.header().compression == Compression::None;
     if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain {
@@ -224,14 +228,15 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     }
 }
 
-/// The place of the first event that has an id.
-fn first_named(batch: &Batch) -> Result<Option<u32>, Error> {
+/// Returns the index of the first event that has an ID.
+fn first_named/*=>first_with_id*/(batch: &Batch) -> Result<Option<u32>, Error> {
     let mut records = batch.records().map_err(bad_batch)?;
     let named = records.find(|(_, record)| Event::decode(record.clone()).is_ok_and(|event| !event.id.is_empty()));
     Ok(named.map(|(index, _)| index))
 }
 
-/// Where each key's newest event stays, one without a key would stay for ever. Parked events are stored as they were.
+/// A compacted topic rejects events without a key, because compaction would never remove them. Dead letters, which a
+/// shard produces, are exempt and stored unchanged.
 fn check_keys(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_compacted = topic.retention.is_some_and(|retention| retention.compacted());
     if is_compacted

@@ -12,23 +12,23 @@ use super::ShardManager;
 use super::replica::ShardReplica;
 use super::topic_metrics::Waiting;
 
-/// Batches that are read at a time for the age of their events. More are read the next time.
+/// The maximum number of batches read per scrape to determine event ages. The rest are read by later scrapes.
 const READS_MAX: usize = 256;
 
-/// When the oldest event was stored that a group has not handled: by partition, with its offset.
-pub(super) type Stamps = BTreeMap<(PartitionId, GroupId), (u64, Millis)>;
+/// Caches the offset and log time of each group's oldest unprocessed event, per partition.
+pub(super) type Stamps/*=>OldestEventTimes*/ = BTreeMap<(PartitionId, GroupId), (u64, Millis)>;
 
 /// A group on a partition.
 struct GroupPartition {
     at: (PartitionId, GroupId),
-    /// The first offset that it has not handled.
+    /// The first offset that the group has not processed.
     next: u64,
     lag: u64,
 }
 
-/// What is measured of a group.
+/// A group's flow measurements and number of consumers.
 #[derive(Default)]
-struct Measured {
+struct Measured/*=>GroupMeasurements*/ {
     shards: BTreeMap<ShardId, Vec<FlowCounts>>,
     consumers: usize,
 }
@@ -43,7 +43,7 @@ impl Measured {
 
 impl ShardManager {
     /// Refreshes the backlog of all groups on the partitions that this node leads.
-    pub async fn look_at_groups(&self) {
+    pub async fn look_at_groups/*=>refresh_group_backlogs*/(&self) {
         let replicas: Vec<_> = self.replicas().values().filter(|replica| replica.acting().is_ok()).cloned().collect();
         let known = std::mem::take(&mut *self.inner.stamps.lock());
         let now = self.inner.shared.host.wall();
@@ -82,23 +82,23 @@ impl ShardManager {
     }
 }
 
-fn places(replica: &ShardReplica) -> Vec<GroupPartition> {
+fn places/*=>group_partitions*/(replica: &ShardReplica) -> Vec<GroupPartition> {
     let state = replica.state();
     let of_partition = |(id, partition): (PartitionId, &weft_cluster::shard::Partition)| {
         let start = partition.start().0;
         let end = partition.end().0;
-        let place = |(group, state): (GroupId, &weft_cluster::shard::Group)| {
+        let of_group = |(group, state): (GroupId, &weft_cluster::shard::Group)| {
             let next = state.cursor.acked_below().max(start);
             let lag = end.saturating_sub(next).saturating_sub(state.cursor.acked_above());
             GroupPartition { at: (id, group), next, lag }
         };
-        partition.groups().map(place).collect::<Vec<_>>()
+        partition.groups().map(of_group).collect::<Vec<_>>()
     };
     state.shard.partitions().flat_map(of_partition).collect()
 }
 
-/// When the event at an offset was stored.
-async fn stored(replica: &Arc<ShardReplica>, partition: PartitionId, offset: u64) -> Option<Millis> {
+/// Returns the log time of the event at an offset.
+async fn stored/*=>log_time_at*/(replica: &Arc<ShardReplica>, partition: PartitionId, offset: u64) -> Option<Millis> {
     let batch = replica.read(partition, offset, 1).await.ok()?.into_iter().next()?;
     Header::read(&batch).ok().map(|header| Millis(header.log_time_ms))
 }

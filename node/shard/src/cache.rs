@@ -8,14 +8,14 @@ use bytes::{Bytes, BytesMut};
 use prometheus_client::metrics::gauge::Gauge;
 use weft_cluster::ids::PartitionId;
 
-/// A stored batch in memory, in the two parts in which it was stamped.
+/// A cached batch, as its separate header and body.
 pub(super) struct TailBatch {
     base: u64,
     // The offset after its last event.
     end: u64,
     header: Bytes,
     body: Bytes,
-    // Joined once, by the first reader; the others share it.
+    // Header and body are concatenated by the first reader. Later readers share the result.
     whole: OnceLock<Bytes>,
 }
 
@@ -35,7 +35,7 @@ impl TailBatch {
     }
 }
 
-/// Batches of all partitions, oldest out first.
+/// Caches batches of all partitions, and evicts the oldest first.
 pub(super) struct TailCache {
     tails: Mutex<Tails>,
     bytes_max: usize,
@@ -45,7 +45,7 @@ pub(super) struct TailCache {
 #[derive(Default)]
 struct Tails {
     partitions: BTreeMap<PartitionId, VecDeque<Arc<TailBatch>>>,
-    // In the order of arrival; an entry whose batch is gone already is skipped.
+    // The eviction order. Entries whose batch was already removed are skipped.
     ages: VecDeque<(PartitionId, u64)>,
     bytes: usize,
 }
@@ -55,7 +55,8 @@ impl TailCache {
         TailCache { tails: Mutex::default(), bytes_max, gauge }
     }
 
-    /// Keeps a batch with the events `base..end`. A gap before it drops what was kept of the partition.
+    /// Caches a batch with the offsets `base..end`. If it does not follow the partition's last cached batch, the
+    /// earlier ones are dropped.
     pub(super) fn push(&self, partition: PartitionId, base: u64, end: u64, header: Bytes, body: Bytes) {
         let batch = Arc::new(TailBatch { base, end, header, body, whole: OnceLock::new() });
         let mut tails = self.lock();
@@ -70,8 +71,8 @@ impl TailCache {
         self.gauge.set(i64::try_from(tails.bytes).unwrap_or(i64::MAX));
     }
 
-    /// Batches from the one that contains `from` on, below `end`, while they fit `bytes_max` (at least one).
-    /// `None`: not here.
+    /// Reads batches below offset `end`, starting with the one that contains `from`, up to `bytes_max` but at least
+    /// one. Returns `None` on a cache miss.
     pub(super) fn read(&self, partition: PartitionId, from: u64, end: u64, bytes_max: usize) -> Option<Vec<Bytes>> {
         let found: Vec<Arc<TailBatch>> = {
             let tails = self.lock();
@@ -94,7 +95,7 @@ impl TailCache {
         (!found.is_empty()).then(|| found.iter().map(|batch| batch.whole()).collect())
     }
 
-    /// Drops what is kept of a partition.
+    /// Drops a partition's cached batches.
     pub(super) fn forget(&self, partition: PartitionId) {
         let mut tails = self.lock();
         tails.forget(partition);
@@ -111,7 +112,7 @@ impl Tails {
         if let Some(tail) = self.partitions.remove(&partition) {
             self.bytes -= tail.iter().map(|batch| batch.bytes()).sum::<usize>();
         }
-        assert!(!self.partitions.is_empty() || self.bytes == 0, "only what is kept is counted");
+        assert!(!self.partitions.is_empty() || self.bytes == 0, "an empty cache must count 0 bytes");
     }
 
     fn evict(&mut self, bytes_max: usize) {
@@ -125,7 +126,7 @@ impl Tails {
                 self.partitions.remove(&partition);
             }
         }
-        assert!(!self.partitions.is_empty() || self.bytes == 0, "what is evicted is no longer counted");
+        assert!(!self.partitions.is_empty() || self.bytes == 0, "an empty cache must count 0 bytes");
         // Entries of forgotten partitions would pile up while nothing is evicted.
         if self.ages.len() > 64 && self.ages.len() > 2 * self.partitions.values().map(VecDeque::len).sum::<usize>() {
             let partitions = &self.partitions;
@@ -155,11 +156,11 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_is_below_the_end_and_contains_the_offset() {
+    fn reads_batches_from_offset_up_to_end() {
         let cache = TailCache::new(1000, Gauge::default());
         push(&cache, P, 5, 8);
         push(&cache, P, 8, 9);
-        assert_eq!(read(&cache, P, 4, 9), None, "before what is kept");
+        assert_eq!(read(&cache, P, 4, 9), None, "before the cached range");
         assert_eq!(read(&cache, P, 7, 8), Some(vec![Bytes::from("headbody05")]));
         assert_eq!(read(&cache, P, 5, 9).map(|batches| batches.len()), Some(2));
         assert_eq!(read(&cache, P, 9, 9), None, "at the end");
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_leave_first_and_a_gap_drops_what_was_before() {
+    fn evicts_oldest_first_and_drops_batches_before_gap() {
         let gauge = Gauge::default();
         let cache = TailCache::new(30, gauge.clone());
         push(&cache, P, 0, 1);

@@ -1,7 +1,7 @@
 //! Log compaction: one task on every replica rewrites segments up to the offset that the shard's state specifies.
 //!
-//! `weft_cluster::retention::compaction` says what stays, the storage writes it. How far that has come is kept with the state, so that a
-//! node goes on where it was.
+//! `weft_cluster::retention::compaction` decides which events to keep, and the storage rewrites the files. The progress
+//! is stored in the shard's state, so a restarted node resumes from it.
 
 use std::io;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::replica::ShardReplica;
 /// Bytes read at a time.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Looks for something to rewrite until the replica is gone.
+/// Periodically compacts the partitions that are due, until the replica stops.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
-    let mut looks = interval(replica.shared.config.retention_interval);
+    let mut checks = interval(replica.shared.config.retention_interval);
     loop {
-        looks.tick().await;
+        checks.tick().await;
         let compacted: Vec<PartitionId> = {
             let state = replica.state();
             let compacted = state.shard.limited().filter(|(_, partition)| partition.retention().compacted());
@@ -32,18 +32,18 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
         };
         for id in compacted {
             if let Err(error) = compact(&replica, id).await {
-                // Full disks are told of elsewhere, and damage is noted by the storage.
-                tracing::debug!(partition = %id, %error, "what compaction lets go stays until the next look");
+                // A full disk is reported elsewhere, and the storage records corruption.
+                tracing::debug!(partition = %id, %error, "compaction failed; retrying at the next interval");
             }
         }
     }
 }
 
-/// Rewrites a partition as far as is wanted, in as many steps as its keys need.
+/// Compacts a partition up to the target offset, in several passes if its keys do not fit in memory at once.
 async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()> {
     loop {
         let Some((wanted, snapshots)) = wanted(replica, id) else { return Ok(()) };
-        // One after the other over all shards: each has its keys in memory.
+        // One pass at a time across all shards, because each holds its keys in memory.
         let _turn = replica.shared.compacting.lock().await;
         let newest = gather(replica, id, &wanted).await?;
         let done = newest.end();
@@ -62,15 +62,15 @@ async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()>
             return Ok(());
         }
         let mut state = replica.state();
-        // Under the lock: a snapshot that comes now has its own word on this.
+        // Check under the state lock, because a snapshot installed meanwhile brings its own compaction progress.
         if replica.segments.snapshots() == snapshots {
             state.shard.rewritten(id, done);
         }
     }
 }
 
-/// What the state wants, as far as segments do not grow any more, and which files go with it.
-fn wanted(replica: &ShardReplica, id: PartitionId) -> Option<(Compaction, u64)> {
+/// Returns the compaction target, limited to closed segments, and the snapshot counter of the files that it refers to.
+fn wanted/*=>compaction_target*/(replica: &ShardReplica, id: PartitionId) -> Option<(Compaction, u64)> {
     let state = replica.state();
     if state.installing {
         return None;
@@ -81,7 +81,7 @@ fn wanted(replica: &ShardReplica, id: PartitionId) -> Option<(Compaction, u64)> 
     (wanted.rewritten < below).then(|| (Compaction { below, ..wanted }, replica.segments.snapshots()))
 }
 
-/// Reads what is new since the last step, up to where it has enough keys.
+/// Finds the newest offset of each key among the events not yet compacted, stopping at the limit on keys.
 async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compaction) -> io::Result<Newest> {
     let mut newest = Newest::new(wanted.tombstones_below);
     let mut next = wanted.rewritten;
@@ -89,7 +89,7 @@ async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compactio
     while next < below {
         let batches = replica.segments.read(id, next, READ_BYTES_MAX).await?;
         let bytes: usize = batches.iter().map(Bytes::len).sum();
-        // Not on a worker: so many events take a while, more so if they are compressed.
+        // Run on a blocking thread, because scanning this many events is slow, especially if they are compressed.
         let (noted, ends) = replica.shared.host.run_blocking(move || note(newest, batches, below)).await?;
         newest = noted;
         if ends || newest.end() <= next {
@@ -102,8 +102,8 @@ async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compactio
     Ok(newest)
 }
 
-/// Takes in batches that end at `below` or before. Returns whether the step ends with them.
-fn note(mut newest: Newest, batches: Vec<Bytes>, below: Offset) -> io::Result<(Newest, bool)> {
+/// Adds the keys of the batches that end at or before `below`. Also returns whether the pass is complete.
+fn note/*=>index_keys*/(mut newest: Newest, batches: Vec<Bytes>, below: Offset) -> io::Result<(Newest, bool)> {
     let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
     for batch in batches {
         let batch = Batch::parse(batch).map_err(damaged)?;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// Every partition is looked at so often, at most.
+/// The minimum of `retention_interval`, because each check visits every partition.
 const RETENTION_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// With less, compaction would never be done.
+/// At a lower rate, compaction would never catch up.
 const COMPACTION_BYTES_MIN: ByteSize = ByteSize::mib(1);
 
 /// Enough for the index of a partition with about 1,000 keys.

@@ -21,16 +21,16 @@ use weft_proto::v1::{Error, ErrorCode, PackedFrame};
 
 use super::replica::{Reader, ShardReplica};
 
-/// Bytes read of one partition before the next has its turn.
+/// The maximum bytes read from one partition before moving on to the next.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 struct Cursor {
     partition: PartitionId,
     next: u64,
-    /// It begins later than was asked for, and who reads to the end has to know.
-    later: bool,
+    /// Whether the feed starts after the requested offset, which must be reported to an observer that reads to the end.
+    later/*=>starts_later*/: bool,
     _reader: Reader,
-    listed: Listed,
+    listed/*=>registration*/: Listed,
 }
 
 /// The observers that a shard serves, by partition.
@@ -48,7 +48,7 @@ struct Observer {
 }
 
 impl Observers {
-    /// Who observes a partition.
+    /// Lists a partition's observers.
     pub(super) fn of(&self, partition: PartitionId) -> Vec<ObserverStat> {
         let all = self.all.lock();
         let of_partition = all.range((partition, 0)..=(partition, u64::MAX));
@@ -62,8 +62,8 @@ impl Observers {
     }
 }
 
-/// An observer's place in the list, for as long as it is served.
-struct Listed {
+/// An observer's entry in `Observers`, which is removed on drop.
+struct Listed/*=>ObserverRegistration*/ {
     replica: Arc<ShardReplica>,
     key: (PartitionId, u64),
     next: Arc<AtomicU64>,
@@ -94,7 +94,7 @@ impl Drop for Listed {
     }
 }
 
-/// Serves an observer feed. `Ok` when the reader is gone; `Err` is why this side ends it.
+/// Serves an observer feed. Returns `Ok` if the observer disconnects, or the reason why this side ends the stream.
 pub(super) async fn serve(
     replica: Arc<ShardReplica>,
     from: NodeId,
@@ -111,10 +111,10 @@ pub(super) async fn serve(
     let mut cursors = cursors(&replica, &open, &notify, &member)?;
     let epoch = replica.acting()?.epoch;
     let Some(mut leadership) = replica.leaderships() else { return Err(rejections::elsewhere(None)) };
-    let filter = Filter::parse_any(&open.filter).map_err(|wrong| rejections::invalid(wrong.to_string()))?;
+    let filter = Filter::parse_any(&open.filter).map_err(|error| rejections::invalid(error.to_string()))?;
     let mut credit = i64::try_from(open.credit).unwrap_or(i64::MAX);
     loop {
-        // Before the reading: credit that comes after it wakes what follows.
+        // Collect credit before reading. Credit that arrives later wakes the `select!` below.
         while let Ok(request) = requests.try_recv() {
             add_credit(&mut credit, &request);
         }
@@ -143,7 +143,8 @@ pub(super) async fn serve(
                     return Ok(());
                 }
             }
-            // So that another owner goes on from here, and whoever reads to the end comes to it.
+            // Report the position after skipped events, so that the observer resumes there with another leader, and so
+            // that an observer that reads to the end sees that it has arrived.
             let passed =
                 PackedFrame { partition: cursor.partition.index, from_offset: cursor.next, ..PackedFrame::default() };
             if skipped && !send(responses, passed).await {
@@ -155,7 +156,7 @@ pub(super) async fn serve(
         }
         tokio::select! {
             biased;
-            // The change is looked at when the loop comes round.
+            // The next iteration checks the new leadership.
             changed = leadership.changed() => changed.map_err(|_| rejections::elsewhere(None))?,
             request = requests.recv() => match request {
                 Some(request) => add_credit(&mut credit, &request),
@@ -172,19 +173,19 @@ async fn send(responses: &Sender<DeliverResponse>, frame: PackedFrame) -> bool {
     responses.send(DeliverResponse { frame }).await.is_ok()
 }
 
-/// A batch's header and, with a filter, the places of its events that match.
-fn look(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec<u32>), Error> {
+/// Returns a batch's header and, if there is a filter, the indexes of its matching events.
+fn look/*=>inspect_batch*/(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec<u32>), Error> {
     let corrupt = |error: BatchError| rejections::corrupt(error.to_string());
     let Some(filter) = filter else { return Ok((Header::read(packed).map_err(corrupt)?, Vec::new())) };
     let batch = Batch::parse(packed.clone()).map_err(corrupt)?;
     Ok((*batch.header(), filter.pick(&batch).map_err(corrupt)?))
 }
 
-/// Goes on behind what was let go before it was read. Returns whether there was any.
+/// Moves the cursor past events that were deleted before they were read. Returns whether there were any.
 ///
 /// # Errors
-/// `OFFSET_TRIMMED`: the observer has had events before that, and is to know that some are missing.
-fn pass_over(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], shared: bool) -> Result<bool, Error> {
+/// `OFFSET_TRIMMED` if retention deleted them and the observer must be notified of the gap. See `start_offset`.
+fn pass_over/*=>skip_deleted*/(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], shared: bool) -> Result<bool, Error> {
     let begins = match batches.first().and_then(|first| Header::read(first).ok()) {
         Some(first) => first.base_offset,
         None if cursor.next < replica.end(cursor.partition) => replica.start(cursor.partition),
@@ -193,16 +194,16 @@ fn pass_over(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], sha
     if begins <= cursor.next {
         return Ok(false);
     }
-    // What compaction has taken nobody misses: newer events have the same keys.
+    // A gap from compaction is not a loss, because newer events have the same keys.
     let trimmed = cursor.next < replica.start(cursor.partition);
     cursor.next = begin(cursor.partition, cursor.next, begins, shared || !trimmed)?;
     cursor.listed.next.store(cursor.next, Ordering::Relaxed);
     Ok(true)
 }
 
-/// Where an observer that wants `next` begins in a partition that is held from `start` on.
-fn begin(partition: PartitionId, next: u64, start: u64, shared: bool) -> Result<u64, Error> {
-    // 0 is the first that is held. Those who share a feed see themselves whether they have missed something.
+/// Returns the offset at which an observer that requests `next` starts, in a partition whose first offset is `start`.
+fn begin/*=>start_offset*/(partition: PartitionId, next: u64, start: u64, shared: bool) -> Result<u64, Error> {
+    // Offset 0 means the earliest retained event. Observers of a shared feed detect gaps themselves.
     if next >= start || next == 0 || shared {
         return Ok(next.max(start));
     }
@@ -222,11 +223,11 @@ fn cursors(
     if open.offsets.len() != open.partitions.len() {
         return Err(rejections::invalid("an observer feed must specify an offset for each partition"));
     }
-    let cursor = |(index, asked): (&u32, &u64)| {
+    let cursor = |(index, requested): (&u32, &u64)| {
         let partition = PartitionId { topic: TopicId(open.topic), index: *index };
-        let next = begin(partition, *asked, replica.start(partition), open.shared)?;
-        let listed = Listed::new(replica, partition, next, member.clone(), open.shared);
-        Ok(Cursor { partition, next, later: next > *asked, _reader: replica.listen(partition, notify), listed })
+        let next = begin(partition, *requested, replica.start(partition), open.shared)?;
+        let registration = Listed::new(replica, partition, next, member.clone(), open.shared);
+        Ok(Cursor { partition, next, later: next > *requested, _reader: replica.listen(partition, notify), listed: registration })
     };
     open.partitions.iter().zip(&open.offsets).map(cursor).collect()
 }

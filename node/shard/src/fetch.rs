@@ -57,7 +57,8 @@ pub(super) async fn fetch_file(
     Ok(())
 }
 
-/// Serves one `FetchRequest`. Dropping the stream without its end tells the peer that it failed.
+/// Serves one `FetchRequest`. On failure the stream is dropped without being finished, which signals the error to the
+/// peer.
 pub async fn serve(storage: &Storage, first: Bytes, mut stream: LinkStream) -> io::Result<()> {
     let request = FetchRequest::decode(first).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let segments = storage.segments(RaftGroup(request.group));

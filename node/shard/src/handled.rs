@@ -16,12 +16,13 @@ use weft_proto::v1::{Error, ErrorCode, Handled};
 use super::ShardManager;
 use super::replica::ShardReplica;
 
-/// A question is answered after this at the latest, so that whoever asks notices a new owner.
-const ANSWER_AFTER: Duration = Duration::from_secs(1);
-/// Bytes of one answer; the first event may exceed it.
+/// The maximum wait before responding, so that the requester notices a leader change.
+const ANSWER_AFTER/*=>POLL_TIMEOUT*/: Duration = Duration::from_secs(1);
+/// The maximum size of one response. The last event may exceed it.
 const ANSWER_BYTES: usize = 1 << 20;
-/// Outcomes that were told and are not noted in the shard yet, in ranges. More are kept until they are too old.
-const TOLD_MAX: usize = 4_096;
+/// The maximum number of reported ranges that await a proposal. Outcomes beyond it stay in the shard's state until they
+/// expire.
+const TOLD_MAX/*=>REPORTED_RANGES_MAX*/: usize = 4_096;
 
 impl ShardManager {
     /// Returns the groups' results for the first requested event and for the following ones that are complete. Waits briefly if there
@@ -30,9 +31,9 @@ impl ShardManager {
     /// # Errors
     ///
     /// `NOT_OWNER`, or `NOT_FOUND` if no publisher waits for the first event.
-    pub async fn handled(&self, caller: &Caller, asked: AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
-        let id = PartitionId { topic: TopicId(asked.topic), index: asked.partition };
-        tracing::trace!(%caller, partition = %id, first = asked.first, "a publisher waits for groups");
+    pub async fn handled(&self, caller: &Caller, request: AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
+        let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
+        tracing::trace!(%caller, partition = %id, first = request.first, "a publisher is waiting for group results");
         let shard = self.inner.shared.view().shard_of(id);
         let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
         let mut settled = replica.settled.subscribe();
@@ -40,9 +41,9 @@ impl ShardManager {
         loop {
             settled.mark_unchanged();
             replica.acting()?;
-            let answer = look(&replica, id, &asked)?;
+            let answer = look(&replica, id, &request)?;
             if answer.count > 0 || Instant::now() >= until {
-                told(&replica, &asked, answer.count);
+                told(&replica, &request, answer.count);
                 return Ok(answer);
             }
             // The replica holds the sender.
@@ -51,14 +52,14 @@ impl ShardManager {
     }
 }
 
-fn look(replica: &Arc<ShardReplica>, id: PartitionId, asked: &AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
+fn look/*=>collect_outcomes*/(replica: &Arc<ShardReplica>, id: PartitionId, request: &AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
     let registry = replica.shared.view().registry.clone();
     let state = replica.state();
     let mut answer = AwaitHandledAnswer::default();
     let mut bytes = 0;
-    while answer.count < asked.count && bytes < ANSWER_BYTES {
+    while answer.count < request.count && bytes < ANSWER_BYTES {
         let event = answer.count;
-        let outcomes = match state.shard.awaited().outcomes(id, asked.first.saturating_add(u64::from(event))) {
+        let outcomes = match state.shard.awaited().outcomes(id, request.first.saturating_add(u64::from(event))) {
             Outcomes::Done(outcomes) => outcomes,
             Outcomes::Unknown if event == 0 => {
                 return Err(error(ErrorCode::NotFound, "no publisher is waiting for this event"));
@@ -78,11 +79,12 @@ fn look(replica: &Arc<ShardReplica>, id: PartitionId, asked: &AwaitHandled) -> R
     Ok(answer)
 }
 
-/// Notes what was told, for the next proposal that there is a reason for.
-fn told(replica: &ShardReplica, asked: &AwaitHandled, count: u32) {
-    let mut told = replica.told.lock();
-    if count > 0 && told.len() < TOLD_MAX {
-        let offsets = Range { first: asked.first, last: asked.first + u64::from(count) - 1 };
-        told.push(HandledTold { topic: asked.topic, partition: asked.partition, offsets: Some(offsets) });
+/// Records that outcomes were reported, so that the next proposal deletes them. This never triggers a proposal of its
+/// own.
+fn told/*=>record_reported*/(replica: &ShardReplica, request: &AwaitHandled, count: u32) {
+    let mut reported = replica.told.lock();
+    if count > 0 && reported.len() < TOLD_MAX {
+        let offsets = Range { first: request.first, last: request.first + u64::from(count) - 1 };
+        reported.push(HandledTold { topic: request.topic, partition: request.partition, offsets: Some(offsets) });
     }
 }

@@ -1,8 +1,34 @@
-//! Shard replicas and shard leaders (owners).
+//! Shard replicas and shard leaders (owners). A shard is one Raft group that holds a set of partitions.
 //!
-//! [`ShardManager`] runs this node's replicas. A leader combines queued work into one proposal per shard, and every replica applies
-//! committed entries to its segments and the shard's state. The leader also feeds observers, dispatches events to consumer groups, and
-//! runs timers and retention.
+//! [`ShardManager`] runs this node's replicas. Each has a state machine (`machine`) and tasks for leadership (`owner`),
+//! timers, retention and compaction, all on the shard's Raft thread. The leader also feeds observers (`feed`) and runs
+//! one dispatch task per consumer group (`dispatch`). The replicated state is `weft_cluster::shard::State`.
+//!
+//! # Protocol
+//!
+//! 1. **Admit.** `admission` validates a batch on the caller's task and puts it in the shard's FIFO `queue`, within a
+//!    per-shard and a per-node byte limit. Acks, timer commands, trims and restores use the same queue.
+//! 2. **Propose.** The owner task combines queued work, and any topic or group settings that the shard lacks, into one
+//!    `ShardEntry`. Up to `raft.in_flight_max` entries are in flight, all of one epoch. Conditional publishes are
+//!    evaluated only while none is in flight (`conditions`).
+//! 3. **Apply.** Every replica applies the entry to the state and appends its batches to the segments under one lock,
+//!    so a checkpoint or snapshot always sees both at the same position. The new end offsets then become visible to
+//!    readers.
+//! 4. **Respond.** The owner returns a receipt that lists the nodes known to have fsynced the entry. Work that was
+//!    never proposed fails with `NOT_OWNER`. Work that may still commit fails with `OUTCOME_UNKNOWN`.
+//!
+//! # Invariants
+//!
+//! - Apply is deterministic: it depends only on the entry and the state. Log time and registry settings arrive in the
+//!   entry.
+//! - Batches are committed in the order of the `append` calls. An `ACCEPTED` batch is acknowledged when queued and can
+//!   be lost.
+//! - Readers see only committed events. A read that must reflect all earlier commits first confirms leadership with a
+//!   quorum (`readpoint`).
+//! - A gap in a partition's offsets is valid only where retention or compaction deleted events. Any other gap is
+//!   reported as corruption, because a consumer group would count it as processed.
+//! - Dispatch state lives in memory for one epoch and is rebuilt from the committed cursors, so delivery is at least
+//!   once. An ack is confirmed only after it is committed.
 
 mod config;
 mod metrics;
@@ -73,8 +99,8 @@ use keys::KeyIndexes;
 use queue::NodeRoom;
 use replica::ShardReplica;
 
-/// What all shards of the node share.
-struct Shared {
+/// The services and limits that all shards of the node share.
+struct Shared/*=>ShardContext*/ {
     host: Arc<dyn Host>,
     storage: Storage,
     links: Links,
@@ -85,12 +111,12 @@ struct Shared {
     tasks: Tasks,
     cache: TailCache,
     keys: KeyIndexes,
-    /// Bytes that may still wait over all shards.
-    room: Arc<NodeRoom>,
-    /// Some outbox has something to send.
+    /// The byte limit for queued work across all shards.
+    room/*=>queue_budget*/: Arc<NodeRoom>,
+    /// Signals that an outbox has records to publish.
     outboxes: watch::Sender<()>,
     stalls: StallTracker,
-    /// Held by the replica that compacts a partition.
+    /// Held while a partition is compacted, so that only one compaction runs at a time.
     compacting: tokio::sync::Mutex<()>,
 }
 
@@ -103,16 +129,16 @@ impl Shared {
         self.view.borrow().clone()
     }
 
-    fn room_bytes(config: &ShardConfig) -> usize {
+    fn room_bytes/*=>node_queue_bytes*/(config: &ShardConfig) -> usize {
         bytes_of(config.queue_bytes_max).max(weft_batch::BATCH_BYTES_MAX)
     }
 
-    /// Bytes that wait or are being committed, over all shards.
+    /// The bytes queued or being committed, across all shards.
     fn queued_bytes(&self) -> i64 {
         i64::try_from(self.room.taken()).unwrap_or(i64::MAX)
     }
 
-    // One batch of the largest size always fits, whatever the configuration says.
+    // One batch of the maximum size must always fit, regardless of the configuration.
     fn shard_queue_bytes(&self) -> usize {
         bytes_of(self.config.shard_queue_bytes_max).max(weft_batch::BATCH_BYTES_MAX)
     }
@@ -150,7 +176,7 @@ impl ShardManager {
         let metrics = ShardMetrics::new(telemetry.label_sets_max);
         let cache = TailCache::new(bytes_of(config.tail_bytes_max), metrics.tail_bytes.clone());
         let keys = KeyIndexes::new(bytes_of(config.key_index_bytes_max), metrics.key_index_bytes.clone());
-        let room = NodeRoom::new(Shared::room_bytes(&config));
+        let queue_budget = NodeRoom::new(Shared::room_bytes(&config));
         let outboxes = watch::Sender::new(());
         let tracer = telemetry.tracer;
         let compacting = tokio::sync::Mutex::default();
@@ -166,7 +192,7 @@ impl ShardManager {
             tasks,
             cache,
             keys,
-            room,
+            room: queue_budget,
             outboxes,
             stalls,
             compacting,
@@ -191,8 +217,8 @@ impl ShardManager {
         &self.inner.shared.tracer
     }
 
-    /// The state machine of a replica, from its last checkpoint if it has one. Called by weft-raft
-    /// before the group starts, once the group is in the storage.
+    /// Creates a replica's state machine, from its last checkpoint if it has one. Called before the Raft group starts,
+    /// once the group exists in the storage.
     ///
     /// # Errors
     /// `InvalidData` if the checkpoint is not readable.
@@ -208,25 +234,25 @@ impl ShardManager {
         Ok(Box::new(machine::Machine::new(replica)))
     }
 
-    /// The group runs: spawn its owner task. Called by weft-raft once per started replica.
+    /// Spawns a replica's tasks. Called once, when its Raft group has started.
     pub fn started(&self, shard: ShardId, group: RaftReplica) {
         let Some(replica) = self.replica(shard) else { return };
         replica.started(group);
         let tasks = self.inner.shared.tasks.on(Workers::Lane(RaftGroup::of(shard).0));
-        let until_gone = |name, work: BoxFuture<'static, ()>| {
+        let spawn_until_stopped = |name, work: BoxFuture<'static, ()>| {
             let gone = replica.gone.clone();
             tasks.spawn(name, async move { gone.run_until_cancelled(work).await.unwrap_or(()) });
         };
-        until_gone("shard timer", Box::pin(timer::run(replica.clone())));
-        until_gone("shard retention", Box::pin(retention::run(replica.clone())));
-        until_gone("shard compaction", Box::pin(compaction::run(replica.clone())));
+        spawn_until_stopped("shard timer", Box::pin(timer::run(replica.clone())));
+        spawn_until_stopped("shard retention", Box::pin(retention::run(replica.clone())));
+        spawn_until_stopped("shard compaction", Box::pin(compaction::run(replica.clone())));
         tasks.spawn("shard owner", async move {
             replica.gone.run_until_cancelled(Stage::Owner.of(owner::run(replica.clone()))).await;
             owner::leave(&replica);
         });
     }
 
-    /// The replica is gone from this node.
+    /// Removes a replica whose Raft group is stopping, and cancels its tasks.
     pub fn stopped(&self, shard: ShardId) {
         let replica = self.replicas().remove(&shard);
         if let Some(replica) = replica {
@@ -252,16 +278,16 @@ impl ShardManager {
                 None => outcome,
             },
             Err(error) => {
-                tracing::debug!(%caller, reason = error.message, "a batch is refused");
+                tracing::debug!(%caller, reason = error.message, "rejected a batch");
                 Box::pin(std::future::ready(Err(error)))
             }
         }
     }
 
-    /// Serves one deliver stream (observer feed or consumer of a group) of node `from` until either side ends.
+    /// Serves one deliver stream of node `from`, for an observer or a group's consumer, until either side ends it.
     ///
-    /// `requests`: the frames after `open`. Back-pressure: `responses` is bounded. All partitions are of one
-    /// shard. The last frame is `gone` if it is this side that ends it.
+    /// `requests` carries the frames after `open`. `responses` is bounded, which provides backpressure. All partitions
+    /// must belong to one shard. If this side ends the stream, its last frame is `gone`.
     pub async fn deliver(
         &self,
         from: NodeId,
@@ -277,9 +303,9 @@ impl ShardManager {
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
-            tracing::debug!(%caller, reason = error.message, "a deliver stream ends");
+            tracing::debug!(%caller, reason = error.message, "closing a deliver stream");
             let frame = Some(deliver_response::Frame::Gone(error));
-            // If the reader is gone, nobody needs to know.
+            // The send fails only if the reader has already disconnected.
             let _ = responses.send(DeliverResponse { frame }).await;
         }
     }
@@ -299,7 +325,7 @@ impl ShardManager {
     }
 
     /// Resolves when a node is declared dead. Its link may still be open, because nothing closes a connection into a black hole.
-    pub async fn lost(&self, node: NodeId) {
+    pub async fn lost/*=>wait_until_dead*/(&self, node: NodeId) {
         let mut view = self.inner.shared.view.clone();
         if view.wait_for(|view| view.down(node)).await.is_err() {
             // This node is stopping, and its tasks with it.
@@ -317,7 +343,7 @@ impl ShardManager {
         partitions: &[PartitionId],
         since: Option<Millis>,
     ) -> Vec<PartitionStat> {
-        tracing::trace!(%caller, partitions = partitions.len(), "partitions are asked for");
+        tracing::trace!(%caller, partitions = partitions.len(), "serving partition statistics");
         let view = self.inner.shared.view();
         let mut by_shard = BTreeMap::<ShardId, Vec<PartitionId>>::new();
         for partition in partitions {
@@ -354,8 +380,9 @@ impl ShardManager {
         partitions.iter().filter_map(size).collect()
     }
 
-    /// The replica that serves a deliver stream, if all its partitions are there and this node acts.
-    fn seat_of(&self, open: &DeliverOpen) -> Result<Arc<ShardReplica>, v1::Error> {
+    /// Returns the replica that serves a deliver stream, if all its partitions are in one shard and this node leads
+    /// that shard.
+    fn seat_of/*=>replica_for_stream*/(&self, open: &DeliverOpen) -> Result<Arc<ShardReplica>, v1::Error> {
         let view = self.inner.shared.view();
         let topic = TopicId(open.topic);
         let mut shards = open.partitions.iter().map(|index| view.shard_of(PartitionId { topic, index: *index }));

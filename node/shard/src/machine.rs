@@ -19,7 +19,7 @@ use weft_storage::{Checkpointed, Frozen, SegmentInfo, Segments, Staging};
 use super::fetch::fetch_file;
 use super::replica::{ReplicaState, ShardReplica};
 
-/// A replica as its last checkpoint has it, or an empty one.
+/// Restores a replica's state from its last checkpoint, or creates an empty state.
 pub(super) fn recover(shard: ShardId, checkpoint: Option<(LogPosition, Bytes)>) -> io::Result<ReplicaState> {
     let Some((at, bytes)) = checkpoint else {
         return Ok(ReplicaState { shard: State::default(), frozen: None, installing: false });
@@ -44,7 +44,7 @@ fn invalid(message: String) -> io::Error {
 /// The state machine of one replica.
 pub(super) struct Machine {
     replica: Arc<ShardReplica>,
-    /// New ends that readers do not know of yet.
+    /// New end offsets that are not yet published to readers.
     ends: BTreeMap<PartitionId, Offset>,
 }
 
@@ -53,14 +53,15 @@ impl Machine {
         Machine { replica, ends: BTreeMap::new() }
     }
 
-    /// Keeps what an entry did. The replica's lock is held, so that no checkpoint sees half of it.
+    /// Applies an entry's outcome to the segments. The caller holds the state lock, so that a checkpoint never sees
+    /// half of an entry.
     fn store(&mut self, outcome: &Outcome) -> io::Result<()> {
         for restored in outcome.restores.iter().flatten() {
             super::backup::store(&self.replica.segments, restored)?;
             self.ends.insert(restored.partition, restored.end);
         }
         for append in &outcome.appends {
-            // Nobody reads a bucket live.
+            // Delay logs have no live readers, so they bypass the tail cache.
             if let AppendResult::Delayed { stored, .. } = append {
                 let header = stored.header.clone();
                 let body = stored.body.clone();
@@ -83,7 +84,7 @@ impl Machine {
                 self.replica.shared.cache.push(partition, base.0, end, header, body);
             }
             let before = self.ends.insert(partition, Offset(end));
-            assert!(before.is_none_or(|end| end == base), "batches follow each other");
+            assert!(before.is_none_or(|end| end == base), "a partition's batches must be consecutive");
         }
         for trimmed in &outcome.trimmed {
             self.replica.segments.trim(trimmed.partition, trimmed.start)?;
@@ -96,8 +97,8 @@ impl Machine {
     }
 }
 
-/// A snapshot whose files are all here.
-pub(super) struct Received {
+/// A snapshot whose files have all been received.
+pub(super) struct Received/*=>ReceivedSnapshot*/ {
     staging: Staging,
     state: State,
     bytes: Bytes,
@@ -155,7 +156,7 @@ impl StateMachine for Machine {
         let replica = self.replica.clone();
         let mut state = replica.state();
         state.shard.apply(at, entry, &mut outcome).map_err(|error| unreadable(error.to_string()))?;
-        assert_eq!(state.shard.applied(), Some(at), "events are stored with the state that has them");
+        assert_eq!(state.shard.applied(), Some(at), "the state must be at the entry whose events are stored");
         self.store(&outcome)?;
         drop(state);
         if timed || outcome.appends.iter().any(|append| matches!(append, AppendResult::Delayed { .. })) {
@@ -174,7 +175,7 @@ impl StateMachine for Machine {
     }
 
     fn note(&mut self, at: LogPosition, membership: Option<Bytes>) {
-        // weft-raft encoded it; one that cannot be read leaves the former in place.
+        // weft-raft encoded the membership. If it cannot be decoded, the previous one is kept.
         let membership = membership.and_then(|bytes| StoredMembership::decode(bytes).ok());
         self.replica.state().shard.note(at, membership);
     }
@@ -216,7 +217,7 @@ impl StateMachine for Machine {
         let replica = self.replica.clone();
         Box::pin(async move {
             let shard = replica.shard;
-            tracing::debug!(%shard, %from, %at, "fetches a snapshot");
+            tracing::debug!(%shard, %from, %at, "fetching a snapshot");
             let received = Received::fetch(replica, from, at, manifest).await?;
             let expected = received.state.membership().map(Message::encode_to_vec).unwrap_or_default();
             if expected != membership {
@@ -266,15 +267,15 @@ fn file(info: &SegmentInfo) -> SegmentFile {
     }
 }
 
-/// The replica as the storage's checkpoints see it.
+/// Exposes a replica to the storage's checkpoints.
 pub(super) struct Checkpoints(pub(super) Arc<ShardReplica>);
 
 impl Checkpointed for Checkpoints {
-    fn freeze(&self, anew: bool) -> Option<Frozen> {
+    fn freeze(&self, force: bool) -> Option<Frozen> {
         let (at, state, extents) = {
             let state = self.0.state();
             let applied = state.shard.applied()?;
-            if state.installing || state.frozen == Some(applied) && !anew {
+            if state.installing || state.frozen == Some(applied) && !force {
                 return None;
             }
             (applied, state.shard.to_proto(), self.0.segments.extents())
@@ -283,10 +284,11 @@ impl Checkpointed for Checkpoints {
     }
 
     fn checkpointed(&self, at: LogPosition) {
-        // Only now: a checkpoint that met a full disk is taken again, even if nothing is applied meanwhile.
+        // Record the position here and not in `freeze`, so that a checkpoint that failed on a full disk is retried even
+        // if nothing is applied meanwhile.
         {
             let mut state = self.0.state();
-            assert!(state.shard.applied() >= Some(at), "a checkpoint has nothing that is not applied");
+            assert!(state.shard.applied() >= Some(at), "a checkpoint must not be ahead of the applied state");
             state.frozen = state.frozen.max(Some(at));
         }
         self.0.checkpointed(at);
@@ -297,10 +299,10 @@ impl Checkpointed for Checkpoints {
     }
 }
 
-/// Ranges above a cursor that are told to who asks.
-const ACKED_RANGES_TOLD: usize = 1_000;
+/// The maximum number of acked ranges above a cursor that are reported in statistics.
+const ACKED_RANGES_TOLD/*=>REPORTED_ACK_RANGES_MAX*/: usize = 1_000;
 
-/// Offsets, size and cursors of a partition; `None` if it is not here. The epoch is left 0.
+/// Returns a partition's offsets, size and cursors, or `None` if the shard lacks the partition. The epoch is left at 0.
 pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionStat> {
     let bytes = replica.segments.bytes(id);
     let state = replica.state();

@@ -24,15 +24,15 @@ pub struct ShardMetrics {
     pub proposals: Counter,
     /// Bytes of each proposal.
     pub proposal_bytes: Histogram,
-    /// Batches refused because a queue limit was reached.
+    /// Batches rejected because a queue limit was reached.
     pub overloaded: Counter,
-    /// Batches refused because the disk is nearly full.
+    /// Batches rejected because the disk is nearly full.
     pub disk_full: Counter,
     /// Batches whose outcome is unknown because leadership was lost.
     pub unknown: Counter,
     /// Reads for which no quorum confirmed this node's leadership.
     pub unconfirmed: Counter,
-    /// Bytes that wait or are being committed.
+    /// Bytes queued or being committed.
     pub queued_bytes: Gauge,
     /// Bytes in the tail cache.
     pub tail_bytes: Gauge,
@@ -56,8 +56,8 @@ pub struct ShardMetrics {
     pub results_left_out: Counter,
     /// Partitions on which a group has reached `aside_events_max`, counted per group.
     pub stalled: Gauge,
-    /// What the shards that this node owns hold of what has a limit.
-    pub(super) held: Gauges,
+    /// Sizes of the limited parts of the state of the shards that this node leads.
+    pub(super) held/*=>state_gauges*/: Gauges,
     /// Delayed events published when due.
     pub delayed_delivered: Counter,
     /// Ticks of schedules published.
@@ -66,23 +66,23 @@ pub struct ShardMetrics {
     pub expired: Counter,
     /// Events skipped by group filters.
     pub skipped: Counter,
-    /// Events that retention has let go.
+    /// Events deleted by retention.
     trimmed: Counter,
-    /// Of those, what groups had not handled, once for each group.
+    /// Events deleted by retention before a group processed them, counted per group.
     missed: Counter,
-    /// From when an event was stored until its ack; of busy groups, a part of the events.
+    /// Seconds from storing an event to its ack. Sampled for busy groups.
     response_seconds: Histogram,
-    /// Of that, while its consumer worked on it.
+    /// Seconds that a consumer spent processing an event.
     work_seconds: Histogram,
-    /// Observers of partitions, each partition counted.
+    /// Observed partitions, counted per observer.
     pub observers: Gauge,
-    /// By topic and group.
-    pub(super) named: TopicMetrics,
+    /// Metrics by topic and group.
+    pub(super) named/*=>by_topic*/: TopicMetrics,
     pub(super) kafka_groups: KafkaGroupMetrics,
 }
 
 impl ShardMetrics {
-    /// Nothing counted yet. `label_sets_max`: topics that are counted by name, and groups.
+    /// `label_sets_max` limits the number of topics, and separately of groups, that get their own labels.
     pub(super) fn new(label_sets_max: usize) -> Self {
         let proposal_sizes = (0..10).map(|power| 1024.0 * 4f64.powi(power));
         let times = || Histogram::new((0..10).map(|power| 0.001 * 4f64.powi(power)));
@@ -124,13 +124,13 @@ impl ShardMetrics {
         }
     }
 
-    /// Notes how long an event took.
+    /// Records the timing of an acked event.
     pub(super) fn timed(&self, timed: &Timed) {
         self.response_seconds.observe(timed.response.as_secs_f64());
         self.work_seconds.observe(timed.work.as_secs_f64());
     }
 
-    /// Notes what a partition has let go.
+    /// Records events deleted by retention.
     pub(super) fn trimmed(&self, trimmed: &Trimmed) {
         self.trimmed.inc_by(trimmed.events);
         self.missed.inc_by(trimmed.missed);

@@ -53,8 +53,8 @@ impl ShardManager {
         replica.acting()?;
         let (reply, outcome) = oneshot::channel();
         let work = OutboxProgress { routes, sent: OutboxSent { ids: sent }, reply, permit: None };
-        // Held while it waits for room: dropped, it would give its place up.
-        let _place = replica.queue.enter(Work::Outbox(work));
+        // Dropping the slot would remove the command from the queue.
+        let _slot = replica.queue.enter(Work::Outbox(work));
         outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
     }
 
@@ -71,9 +71,9 @@ impl ShardManager {
         let batch = replica.read(partition, offset, 1).await?.into_iter().next().ok_or_else(not_there)?;
         let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
         let batch = Batch::parse(batch).map_err(damaged)?;
-        let Some(place) = offset.checked_sub(batch.header().base_offset) else { return Ok(None) };
+        let Some(index) = offset.checked_sub(batch.header().base_offset) else { return Ok(None) };
         let mut records = batch.records().map_err(damaged)?;
-        let record = usize::try_from(place).ok().and_then(|place| records.nth(place)).ok_or_else(not_there)?;
+        let record = usize::try_from(index).ok().and_then(|index| records.nth(index)).ok_or_else(not_there)?;
         Ok(Some((batch.header().term, record.1)))
     }
 }

@@ -29,27 +29,28 @@ use super::state_gauges::Held;
 use super::topic_metrics::Topics;
 use super::{bytes_of, conditions};
 
-/// How long those wait whose outcome is open when leadership is lost. Callers do not wait where it is safe to send again.
+/// How long to wait for the outcome of proposals in flight after leadership is lost. Callers that can retry safely do
+/// not wait.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the owner waits after a proposal that failed, unless its leadership changes before.
-const REFUSED_PAUSE: Duration = Duration::from_millis(10);
-/// After a proposal with so many pieces of work, what is ready has its turn before the next: answers leave, and what has arrived
-/// goes with what waits. What comes alone is not held up.
-const GATHERED_MIN: usize = 4;
+/// The pause after a failed proposal, unless the leadership changes first.
+const REFUSED_PAUSE/*=>FAILURE_PAUSE*/: Duration = Duration::from_millis(10);
+/// After a proposal with at least this many work items, the task yields, so that responses are sent and new requests
+/// join the next proposal. Under light load nothing is delayed.
+const GATHERED_MIN/*=>YIELD_WORKS_MIN*/: usize = 4;
 
-/// Owns the shard whenever this node acts for it, until the replica is gone.
+/// Proposes the shard's queued work whenever this node leads it, until the replica stops.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let (Some(group), Some(leadership)) = (replica.group().cloned(), replica.leaderships()) else { return };
     let view = replica.shared.view.clone();
-    let held = Held::new(replica.shared.metrics.held.clone());
-    let settled = None;
+    let gauges = Held::new(replica.shared.metrics.held.clone());
+    let synced_registry = None;
     let topics = Topics::default();
-    let under_way = UnderWay::default();
-    let mut owner = Owner { replica, group, leadership, view, settled, held, topics, under_way };
+    let in_flight = UnderWay::default();
+    let mut owner = Owner { replica, group, leadership, view, settled: synced_registry, held: gauges, topics, under_way: in_flight };
     while owner.turn().await {}
 }
 
-/// Refuses what is waiting: this node is no longer the owner.
+/// Rejects all queued work, because the replica has stopped.
 pub(super) fn leave(replica: &ShardReplica) {
     refuse(replica, None);
 }
@@ -59,16 +60,17 @@ struct Owner {
     group: RaftReplica,
     leadership: watch::Receiver<Leadership>,
     view: watch::Receiver<Arc<ClusterView>>,
-    /// The registry whose settings the shard has, and under which epoch that was seen.
-    settled: Option<(Epoch, Arc<registry::State>)>,
-    held: Held,
-    /// Looked up anew when the registry has changed: a topic's place among the metrics may be given up.
+    /// A registry state whose settings the shard is known to have, and the epoch in which that was established.
+    settled/*=>synced_registry*/: Option<(Epoch, Arc<registry::State>)>,
+    held/*=>gauges*/: Held,
+    /// Cached per-topic counters. Reset when the registry changes, because a topic's labels may have been released.
     topics: Topics,
-    under_way: UnderWay,
+    under_way/*=>in_flight*/: UnderWay,
 }
 
 impl Owner {
-    /// Proposes what may be proposed, and waits for an outcome or for more to do. False when the group has stopped.
+    /// Proposes as much as is allowed, then waits for an outcome or for more work. Returns false once the group has
+    /// stopped.
     async fn turn(&mut self) -> bool {
         let leadership = self.leadership.borrow_and_update().clone();
         if self.under_way.epoch().is_some_and(|epoch| !leadership.acting || epoch != leadership.epoch) {
@@ -108,9 +110,9 @@ impl Owner {
         self.wait(false).await
     }
 
-    /// Whether another proposal may leave. None follows settings before they are applied: it would hold them again. Nor does
-    /// one leave while this node's disk is far behind.
-    fn has_room(&self) -> bool {
+    /// Whether another proposal may be sent. None may follow unapplied settings, because it would contain them again.
+    /// None is sent while this node's disk is far behind.
+    fn has_room/*=>can_propose*/(&self) -> bool {
         let proposals = &self.under_way.0;
         proposals.len() < self.group.in_flight_max()
             && proposals.back().is_none_or(|last| last.round.settings == 0)
@@ -122,7 +124,7 @@ impl Owner {
         metrics.proposals.inc();
         metrics.queued_bytes.set(self.replica.shared.queued_bytes());
         metrics.proposal_bytes.observe(entry.bytes() as f64);
-        // With a proposal under way the group is awake, or has no majority.
+        // With a proposal in flight, the group is either not quiescent or has no majority.
         if self.under_way.0.is_empty() {
             self.group.wake().await;
         }
@@ -131,14 +133,14 @@ impl Owner {
         self.under_way.0.push_back(Proposal { round, outcome });
     }
 
-    /// Waits for the outcome of the oldest proposal, and for more work if there is room for it.
-    async fn wait(&mut self, has_room: bool) -> bool {
+    /// Waits for the outcome of the oldest proposal, or for more work if `can_propose` is set.
+    async fn wait(&mut self, can_propose: bool) -> bool {
         let Some(epoch) = self.under_way.epoch() else {
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
-                () = self.group.disk_caught_up(), if !has_room => true,
-                () = self.replica.queue.rung(), if has_room => true,
+                () = self.group.disk_caught_up(), if !can_propose => true,
+                () = self.replica.queue.rung(), if can_propose => true,
                 // When the last view is gone the node is stopping, and this task is about to be cancelled.
                 changed = self.view.changed() => changed.is_ok(),
             };
@@ -147,22 +149,22 @@ impl Owner {
             biased;
             Some((round, proposed)) = self.under_way.next() => return self.ended(round, proposed).await,
             () = self.group.deposed(epoch) => self.leave_open(),
-            () = self.replica.queue.rung(), if has_room => {}
+            () = self.replica.queue.rung(), if can_propose => {}
         }
         true
     }
 
-    async fn ended(&mut self, round: Round, proposed: Proposed) -> bool {
-        let refused = proposed.is_err();
+    async fn ended/*=>finish_proposal*/(&mut self, round: Round, proposed: Proposed) -> bool {
+        let failed = proposed.is_err();
         let works = round.works.len();
-        if !refused && round.settings < SETTINGS_MAX {
+        if !failed && round.settings < SETTINGS_MAX {
             self.settled = Some((round.epoch, round.registry.clone()));
         }
         Stage::Receipt.run(|| round.answer(&self.replica, &self.view.borrow(), proposed));
         self.replica.shared.metrics.queued_bytes.set(self.replica.shared.queued_bytes());
-        if refused && self.under_way.0.is_empty() {
-            // A leader whose lease has expired acts still and refuses at once. What is proposed anew at each turn, as settings
-            // are, would keep this task busy until it is over.
+        if failed && self.under_way.0.is_empty() {
+            // A leader whose lease has expired still counts as acting, but its proposals fail immediately. Settings are
+            // proposed again on every turn, so without a pause this task would spin.
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
@@ -189,11 +191,11 @@ impl Owner {
                 settings = settings::add(&mut entry, &view.registry, settled.as_deref(), shard, &state.shard);
                 self.topics = Topics::default();
                 if state.shard.outbox().records().len() > 0 {
-                    // Of an owner before this one, or for a topic that was not there.
+                    // These records were left by a previous leader, or were waiting for a topic that may now exist.
                     self.replica.shared.outboxes.send_replace(());
                 }
             }
-            // What is missing has to be committed first.
+            // If settings were added, the shard is in sync only once they are committed.
             self.settled = (settings == 0).then(|| (epoch, view.registry.clone()));
             self.held.look(&state.shard);
             previous = state.shard.log_time();
@@ -235,9 +237,10 @@ impl Owner {
         (entry, round)
     }
 
-    /// Leadership is lost while rounds are under way: the next leader commits them, or they never are. Whoever waits is told
-    /// what becomes of them, if this replica hears of that in time. Nothing else waits for it.
-    fn leave_open(&mut self) {
+    /// Moves the proposals in flight to a background task after leadership is lost. The next leader may or may not
+    /// commit them. Their callers get the outcome if this replica learns it within `OUTCOME_TIMEOUT`, and
+    /// `OUTCOME_UNKNOWN` otherwise.
+    fn leave_open/*=>detach_in_flight*/(&mut self) {
         let replica = self.replica.clone();
         let view = self.view.clone();
         let mut open = std::mem::take(&mut self.under_way);
@@ -252,11 +255,11 @@ impl Owner {
     }
 }
 
-type Proposed = Result<Committed<Outcome>, ProposeError>;
+type Proposed/*=>ProposalResult*/ = Result<Committed<Outcome>, ProposeError>;
 
-/// Proposals without an answer, the oldest first. All are of one epoch.
+/// Proposals in flight, oldest first. All belong to one epoch.
 #[derive(Default)]
-struct UnderWay(VecDeque<Proposal>);
+struct UnderWay/*=>InFlightProposals*/(VecDeque<Proposal>);
 
 struct Proposal {
     round: Round,
@@ -268,9 +271,10 @@ impl UnderWay {
         self.0.front().map(|first| first.round.epoch)
     }
 
-    /// The oldest, once it has an outcome; `None` if there is none. Cancel-safe.
+    /// Waits for the outcome of the oldest proposal. Returns `None` if none is in flight. Cancel-safe.
     async fn next(&mut self) -> Option<(Round, Proposed)> {
-        // They come to the log in the order in which they are polled: so all are, in their order, and none is put off.
+        // Proposals enter the log in the order in which they are polled. So poll all of them in order, and outside
+        // tokio's cooperative budget, which could defer one.
         let next = poll_fn(|cx| {
             for proposal in &mut self.0 {
                 let _ = Pin::new(&mut proposal.outcome).poll(cx);
@@ -285,14 +289,14 @@ impl UnderWay {
     }
 }
 
-/// What one proposal carries.
+/// The contents of one proposal.
 struct Round {
     epoch: Epoch,
     works: Vec<Work>,
     settings: usize,
-    /// Whose settings these are.
+    /// The registry state from which the settings were taken.
     registry: Arc<registry::State>,
-    /// Where its events are counted.
+    /// The per-topic counters for its events.
     topics: Topics,
 }
 
@@ -301,10 +305,10 @@ impl Round {
         self.works.is_empty() && self.settings == 0
     }
 
-    /// Tells everybody what came of it.
+    /// Responds to each work item with the proposal's outcome.
     fn answer(self, replica: &ShardReplica, view: &ClusterView, proposed: Proposed) {
         let error = match proposed {
-            // A receipt says who has it.
+            // A receipt must list the nodes that have the entry. Without them, the outcome is reported as unknown.
             Ok(committed) if !committed.fsynced.is_empty() => return self.committed(replica, view, committed),
             Err(ProposeError::NotLeader(hint)) => rejections::elsewhere(hint),
             Err(ProposeError::Stopped(_)) => rejections::elsewhere(None),
@@ -320,7 +324,7 @@ impl Round {
 
     fn committed(self, replica: &ShardReplica, view: &ClusterView, committed: Committed<Outcome>) {
         let Some(outcome) = committed.applied else {
-            // It was applied as part of a snapshot: stored, but where is not known here.
+            // The entry is stored, but it arrived in a snapshot, so its offsets are not known here.
             let error = rejections::outcome_unknown("the entry was applied as part of a snapshot");
             return self.works.into_iter().for_each(|work| work.refuse(&error));
         };
@@ -363,12 +367,12 @@ impl Round {
                 }
             }
         }
-        assert!(appends.next().is_none(), "an entry holds no append that its round did not ask for");
-        assert!(acks.next().is_none(), "an entry holds no ack that its round did not ask for");
+        assert!(appends.next().is_none(), "each append outcome must have a work item");
+        assert!(acks.next().is_none(), "each ack outcome must have a work item");
     }
 }
 
-/// Who is known to have a round fsynced.
+/// The nodes and zones known to have fsynced a proposal.
 struct Witnesses {
     nodes: Vec<String>,
     zones: Vec<String>,
@@ -387,7 +391,7 @@ impl Witnesses {
     }
 }
 
-/// Returns the response to an append. `skipped` is what the append itself asked to skip.
+/// Returns the response to an append. `skipped` lists the events that the append itself skips.
 fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>, witnesses: &Witnesses) -> Result<Appended, Error> {
     let (partition, offset, count, epoch, duplicate, ticket) = match result {
         AppendResult::Stored(stored) => (stored.partition, stored.base_offset, stored.count, stored.epoch, false, None),
@@ -424,14 +428,14 @@ fn explained(rejection: Error, failure: Option<Error>) -> Error {
     failure.filter(|_| rejection.code() == ErrorCode::NotReady).unwrap_or(rejection)
 }
 
-fn refused(refusal: Refusal) -> Error {
+fn refused/*=>to_error*/(refusal: Refusal) -> Error {
     match refusal.limit {
         Some((limit, max)) => errors::over(refusal.code, limit, max, refusal.message),
         None => errors::error(refusal.code, refusal.message),
     }
 }
 
-fn refuse(replica: &ShardReplica, hint: Option<NodeId>) {
+fn refuse/*=>reject_queued*/(replica: &ShardReplica, hint: Option<NodeId>) {
     let error = rejections::elsewhere(hint);
     for work in replica.queue.take_all() {
         work.refuse(&error);
@@ -439,7 +443,7 @@ fn refuse(replica: &ShardReplica, hint: Option<NodeId>) {
 }
 
 impl Work {
-    pub(super) fn refuse(self, error: &Error) {
+    pub(super) fn refuse/*=>reject*/(self, error: &Error) {
         match self {
             Work::Append(append) => append.answer(|| Err(error.clone())),
             Work::Ack(ack) => ack.answer(Err(error.clone())),
@@ -453,11 +457,11 @@ impl Work {
 }
 
 impl Append {
-    // The room is given back before the answer, so that whoever sees the answer finds the room.
+    // Release the permit before responding, so that a caller who sees the response finds the capacity free.
     fn answer(self, result: impl FnOnce() -> Result<Appended, Error>) {
         drop(self.permit);
         if let Some(reply) = self.reply {
-            // A caller that has gone does not want to know.
+            // The caller may have stopped waiting.
             let _ = reply.send(result());
         }
     }

@@ -1,7 +1,7 @@
 //! The FIFO queue of work for a shard's next proposal, with byte limits.
 //!
-//! Work takes its place when it comes, whether there is room for it or not: what comes later goes behind it. As room is
-//! given back, the line moves up.
+//! Work gets its position on arrival, even if it must wait for capacity, so later work never overtakes it. Waiting work
+//! is admitted in order as capacity is released.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
@@ -19,23 +19,23 @@ use weft_proto::v1::{Error, RestoreProgress};
 
 use super::conditions::QueuedCondition;
 
-/// What an ack command counts against the limits, in bytes.
+/// The bytes that an ack or another small command counts against the limits.
 const ACK_BYTES: usize = 256;
 
-/// Bytes that may wait over all shards of the node. Shards that find no room stand in line for it.
-pub(super) struct NodeRoom {
+/// The byte limit for queued work across all shards of the node. Shards that exceed it wait in FIFO order.
+pub(super) struct NodeRoom/*=>QueueBudget*/ {
     bytes_max: usize,
     state: Mutex<NodeState>,
 }
 
-struct NodeState {
+struct NodeState/*=>BudgetState*/ {
     free: usize,
-    line: VecDeque<Weak<Queue>>,
+    line/*=>blocked*/: VecDeque<Weak<Queue>>,
 }
 
-/// Room for what waits: a share of the node's limit and of the shard's.
+/// A reservation of bytes in both the node's and the shard's limit, released on drop.
 pub(super) struct Permit {
-    // Weak: what waits in a queue holds its permits, and ends with it.
+    // Weak, because the queue owns the work that holds its permits.
     queue: Weak<Queue>,
     node: Arc<NodeRoom>,
     bytes: usize,
@@ -52,13 +52,13 @@ pub(super) enum Work {
     KafkaGroups(KafkaGroupWrite),
 }
 
-/// A checked batch.
+/// A validated batch.
 pub(super) struct Append {
     pub(super) partition: PartitionId,
     pub(super) packed: Bytes,
-    /// What it has without compression.
+    /// The batch's uncompressed size.
     pub(super) plain_bytes: u64,
-    /// With HANDLED: the groups that are waited for.
+    /// With HANDLED, the groups to wait for.
     pub(super) awaited: Option<Awaited>,
     /// Whether replicas deduplicate the event even if it is delayed.
     pub(super) dedup_delayed: bool,
@@ -68,46 +68,46 @@ pub(super) struct Append {
     pub(super) condition: Option<Box<QueuedCondition>>,
     /// The events that use a sequence number but are not in `packed`.
     pub(super) skipped: Option<Box<Skipped>>,
-    /// `None` with ACCEPTED: answered already.
+    /// `None` with ACCEPTED, because the publisher does not wait for the commit.
     pub(super) reply: Option<oneshot::Sender<Result<Appended, Error>>>,
-    /// `None` until there is room.
+    /// `None` until the queue has capacity.
     pub(super) permit: Option<Permit>,
 }
 
-/// Offsets that a group has handled, in one command.
+/// A group's delivery results for one partition.
 pub(super) struct Ack {
     pub(super) command: AckCommand,
-    /// Told what came of it.
+    /// Receives the result once the command is applied.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
-    /// `None` until there is room.
+    /// `None` until the queue has capacity.
     pub(super) permit: Option<Permit>,
 }
 
-/// What the outbox has come to.
+/// Newly assigned routes and published records of the shard's outbox.
 pub(super) struct OutboxProgress {
     pub(super) routes: Vec<OutboxRoute>,
     pub(super) sent: OutboxSent,
-    /// Told when it is committed.
+    /// Receives the result once the command is committed.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
-    /// `None` until there is room.
+    /// `None` until the queue has capacity.
     pub(super) permit: Option<Permit>,
 }
 
-/// What is due, and tickets that are cancelled.
-pub(super) struct Timed {
+/// Due events, schedule ticks and ticket cancellations.
+pub(super) struct Timed/*=>TimerWork*/ {
     pub(super) commands: TimedCommands,
-    /// Told when it is committed; what has come of it, the shard's state says.
+    /// Receives the result once the commands are committed. Their effects must be read from the shard's state.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
-    /// `None` until there is room.
+    /// `None` until the queue has capacity.
     pub(super) permit: Option<Permit>,
 }
 
-/// Partitions that let events go.
+/// New start offsets and compaction targets from retention.
 pub(super) struct Trim {
     pub(super) trims: Vec<TrimPartition>,
-    /// Told when it is committed.
+    /// Receives the result once the command is committed.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
-    /// `None` until there is room.
+    /// `None` until the queue has capacity.
     pub(super) permit: Option<Permit>,
 }
 
@@ -179,21 +179,21 @@ pub(super) struct Queue {
 
 struct State {
     free: usize,
-    /// Work that has its room.
-    waiting: VecDeque<Work>,
-    /// Work that waits for room, behind all that has it.
-    line: VecDeque<InLine>,
-    /// Counts what has stood in line.
+    /// Work that has a permit and can be proposed.
+    waiting/*=>ready*/: VecDeque<Work>,
+    /// Work that waits for capacity. It follows all `ready` work.
+    line/*=>blocked*/: VecDeque<InLine>,
+    /// The last ticket given to blocked work.
     tickets: u64,
 }
 
-struct InLine {
+struct InLine/*=>BlockedWork*/ {
     ticket: u64,
     work: Work,
     admitted: oneshot::Sender<()>,
 }
 
-/// A place in the line of those that wait for room. Dropped before there was room, it gives the place up.
+/// A handle to work that waits for capacity. Dropping it before the work is admitted removes the work from the queue.
 pub(super) struct QueueSlot {
     queue: Arc<Queue>,
     ticket: u64,
@@ -206,25 +206,26 @@ impl NodeRoom {
         Arc::new(NodeRoom { bytes_max, state })
     }
 
-    /// Bytes that are taken.
-    pub(super) fn taken(&self) -> usize {
+    /// The number of reserved bytes.
+    pub(super) fn taken/*=>used*/(&self) -> usize {
         self.bytes_max - self.lock().free
     }
 
-    /// Takes room for `queue`, or lets it stand in line.
-    fn take(&self, bytes: usize, queue: &Arc<Queue>) -> bool {
+    /// Reserves `bytes` for `queue` if they are free and no other shard has waited longer. Otherwise adds the queue to
+    /// the wait list.
+    fn take/*=>try_reserve*/(&self, bytes: usize, queue: &Arc<Queue>) -> bool {
         let mut state = self.lock();
-        let place = state.line.iter().position(|other| other.as_ptr() == Arc::as_ptr(queue));
-        let next = place.map_or(state.line.is_empty(), |place| place == 0);
+        let position = state.line.iter().position(|other| other.as_ptr() == Arc::as_ptr(queue));
+        let next = position.map_or(state.line.is_empty(), |position| position == 0);
         if next && state.free >= bytes {
             state.free -= bytes;
-            // Its next work goes behind that of the shards that have waited.
-            if place.is_some() {
+            // The shard's next reservation queues behind the other waiting shards.
+            if position.is_some() {
                 state.line.pop_front();
             }
             return true;
         }
-        if place.is_none() {
+        if position.is_none() {
             state.line.push_back(Arc::downgrade(queue));
         }
         false
@@ -234,8 +235,8 @@ impl NodeRoom {
         self.lock().line.retain(|other| !std::ptr::eq(other.as_ptr(), queue));
     }
 
-    /// Lets the shards in line take what is free, the first first.
-    fn serve(&self) {
+    /// Offers the free bytes to the waiting shards, in order.
+    fn serve/*=>admit_waiting*/(&self) {
         loop {
             let first = {
                 let mut state = self.lock();
@@ -245,7 +246,7 @@ impl NodeRoom {
                 state.line.front().and_then(Weak::upgrade)
             };
             let Some(first) = first else { return };
-            // One that takes nothing and stays leaves nothing to those behind it.
+            // If the first shard admits nothing and keeps waiting, the shards behind it must wait too.
             let stays = |queue: &Weak<Queue>| queue.as_ptr() == Arc::as_ptr(&first);
             if !first.admit() && self.lock().line.front().is_some_and(stays) {
                 return;
@@ -264,9 +265,9 @@ impl Queue {
         Arc::new(Queue { bytes_max, state: Mutex::new(state), notify: Notify::new(), node })
     }
 
-    /// Adds work at the end of the queue. Without room for it now it stands in line: the place is returned.
+    /// Appends work to the queue. If it must wait for capacity, returns its slot.
     pub(super) fn enter(self: &Arc<Self>, mut work: Work) -> Option<QueueSlot> {
-        assert!(work.permit().is_none(), "work gets its room here, once");
+        assert!(work.permit().is_none(), "new work must not have a permit");
         let mut state = self.lock();
         if state.line.is_empty()
             && let Some(permit) = self.room(&mut state, work.bytes())
@@ -277,31 +278,32 @@ impl Queue {
             self.notify.notify_one();
             return None;
         }
-        let (admitted, told) = oneshot::channel();
+        let (admitted, on_admitted) = oneshot::channel();
         state.tickets += 1;
         let ticket = state.tickets;
-        assert!(state.line.back().is_none_or(|last| last.ticket < ticket), "the line is in the order of its tickets");
+        assert!(state.line.back().is_none_or(|last| last.ticket < ticket), "blocked work must be in ticket order");
         state.line.push_back(InLine { ticket, work, admitted });
         drop(state);
         self.admit();
-        let mut place = QueueSlot { queue: self.clone(), ticket, admitted: told };
-        match place.admitted.try_recv() {
+        let mut slot = QueueSlot { queue: self.clone(), ticket, admitted: on_admitted };
+        match slot.admitted.try_recv() {
             Ok(()) => None,
-            Err(_) => Some(place),
+            Err(_) => Some(slot),
         }
     }
 
-    /// Moves up what there is room for, in order, and wakes the owner. False if nothing moved.
+    /// Admits blocked work in order while there is capacity, and wakes the owner task. Returns whether any was
+    /// admitted.
     fn admit(self: &Arc<Self>) -> bool {
         let mut moved = false;
         {
             let mut state = self.lock();
             while let Some(bytes) = state.line.front().map(|first| first.work.bytes()) {
                 let Some(permit) = self.room(&mut state, bytes) else { break };
-                let mut first = state.line.pop_front().expect("it was just looked at");
+                let mut first = state.line.pop_front().expect("the front exists");
                 *first.work.permit() = Some(permit);
                 state.waiting.push_back(first.work);
-                // Whoever has gone does not want to know.
+                // The slot may have been dropped.
                 let _ = first.admitted.send(());
                 moved = true;
             }
@@ -315,10 +317,11 @@ impl Queue {
         moved
     }
 
-    /// Takes room for the work that is next. If only the node has none, the shard stands in line for it.
-    fn room(self: &Arc<Self>, state: &mut State, bytes: usize) -> Option<Permit> {
+    /// Reserves capacity for the next work item. If only the node's limit is exhausted, the shard joins the node's wait
+    /// list.
+    fn room/*=>try_reserve*/(self: &Arc<Self>, state: &mut State, bytes: usize) -> Option<Permit> {
         if state.free < bytes {
-            // The node's room is no use before there is the shard's.
+            // Do not block other shards while this shard's own limit is exhausted.
             self.node.leave(self);
             return None;
         }
@@ -328,12 +331,12 @@ impl Queue {
         })
     }
 
-    /// Whether it is this shard's own limit that leaves no room for `bytes`.
+    /// Whether this shard's own limit has fewer than `bytes` free.
     pub(super) fn is_full(&self, bytes: usize) -> bool {
         self.lock().free < bytes
     }
 
-    /// What is waiting, from the oldest on, while it fits `bytes_max` (at least one).
+    /// Removes admitted work from the front of the queue, up to `bytes_max` but at least one item.
     pub(super) fn take(&self, bytes_max: usize) -> Vec<Work> {
         let mut state = self.lock();
         let mut bytes = 0;
@@ -344,7 +347,7 @@ impl Queue {
         });
         let count = fits.count();
         let mut works: Vec<Work> = state.waiting.drain(..count).collect();
-        assert!(works.iter_mut().all(|work| work.permit().is_some()), "only work that has its room is proposed");
+        assert!(works.iter_mut().all(|work| work.permit().is_some()), "proposed work must have a permit");
         works
     }
 
@@ -356,7 +359,7 @@ impl Queue {
         self.notify.notify_one();
     }
 
-    /// All that waits, with room or without.
+    /// Removes all work, admitted or not.
     pub(super) fn take_all(&self) -> Vec<Work> {
         let mut state = self.lock();
         let mut works: Vec<Work> = state.waiting.drain(..).collect();
@@ -365,8 +368,8 @@ impl Queue {
         works
     }
 
-    /// Resolves when something was admitted since it last did.
-    pub(super) async fn rung(&self) {
+    /// Waits until work has been admitted or put back since the last call returned.
+    pub(super) async fn rung/*=>notified*/(&self) {
         self.notify.notified().await;
     }
 
@@ -380,14 +383,14 @@ impl Drop for Permit {
         let shards_wait = {
             let mut node = self.node.lock();
             node.free += self.bytes;
-            assert!(node.free <= self.node.bytes_max, "room is given back once");
+            assert!(node.free <= self.node.bytes_max, "the node's budget was released twice");
             !node.line.is_empty()
         };
         if let Some(queue) = self.queue.upgrade() {
             let work_waits = {
                 let mut state = queue.lock();
                 state.free += self.bytes;
-                assert!(state.free <= queue.bytes_max, "a shard gets back no more room than it has given");
+                assert!(state.free <= queue.bytes_max, "the shard's budget was released twice");
                 !state.line.is_empty()
             };
             if work_waits {
@@ -401,14 +404,14 @@ impl Drop for Permit {
 }
 
 impl QueueSlot {
-    /// Resolves when the work has its room. Cancel-safe.
+    /// Waits until the work is admitted. Cancel-safe.
     pub(super) async fn admitted(&mut self) {
-        // An error: the work was taken out of the line, to be refused.
+        // An error means that the work was removed in order to be rejected.
         let _ = (&mut self.admitted).await;
     }
 
-    /// Gives the place up; false if there was room meanwhile.
-    pub(super) fn give_up(&self) -> bool {
+    /// Removes the work from the queue. Returns false if it was already admitted or removed.
+    pub(super) fn give_up/*=>cancel*/(&self) -> bool {
         let left = {
             let mut state = self.queue.lock();
             let at = state.line.iter().position(|other| other.ticket == self.ticket);
@@ -417,7 +420,7 @@ impl QueueSlot {
         let was_there = left.is_some();
         drop(left);
         if was_there {
-            // What was behind it may want less.
+            // The work behind it may be small enough to fit.
             self.queue.admit();
             self.queue.node.serve();
         }
@@ -459,15 +462,15 @@ mod tests {
     }
 
     #[test]
-    fn takes_what_fits_and_gives_room_back_with_the_work() {
+    fn takes_work_up_to_limit_and_releases_capacity_on_drop() {
         let node = NodeRoom::new(100);
         let queue = Queue::new(node.clone(), 60);
         for _ in 0..3 {
-            assert!(queue.enter(append(20)).is_none(), "room for 60");
+            assert!(queue.enter(append(20)).is_none(), "the capacity is 60");
         }
-        assert!(queue.enter(append(20)).is_some(), "and its place is given up");
+        assert!(queue.enter(append(20)).is_some(), "blocked, then cancelled on drop");
         assert!(queue.is_full(20));
-        assert_eq!(node.taken(), 60, "a refused one leaves nothing taken");
+        assert_eq!(node.taken(), 60, "cancelled work reserves nothing");
         let first = queue.take(45);
         assert_eq!(first.len(), 2);
         drop(first);
@@ -477,26 +480,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_comes_later_goes_behind_what_waits_whether_that_was_woken_or_not() {
+    async fn later_work_never_overtakes_blocked_work() {
         let queue = Queue::new(NodeRoom::new(100), 60);
         assert!(queue.enter(append(50)).is_none());
-        let mut second = queue.enter(append(30)).expect("no room");
+        let mut second = queue.enter(append(30)).expect("no capacity");
         let third = queue.enter(append(5)).expect("no overtaking");
         drop(queue.take(usize::MAX));
-        // Nobody has polled the second yet, and the room is its own.
+        // The second item is admitted even though its slot has not been polled.
         assert!(queue.enter(append(7)).is_none());
         assert_eq!(sizes(&queue.take(usize::MAX)), [30, 5, 7]);
         second.admitted().await;
-        assert!(!second.give_up() && !third.give_up(), "both had room");
+        assert!(!second.give_up() && !third.give_up(), "both were admitted");
     }
 
     #[test]
-    fn shards_take_turns_at_the_nodes_room_and_the_large_are_not_starved() {
+    fn shards_share_node_budget_in_order_without_starving_large_work() {
         let node = NodeRoom::new(100);
         let one = Queue::new(node.clone(), 100);
         let two = Queue::new(node.clone(), 100);
         assert!(one.enter(append(90)).is_none());
-        let large = two.enter(append(50)).expect("no room");
+        let large = two.enter(append(50)).expect("no capacity");
         let behind = one.enter(append(5)).expect("the other shard came first");
         drop(one.take(usize::MAX));
         assert_eq!((sizes(&two.take(usize::MAX)), sizes(&one.take(usize::MAX))), (vec![50], vec![5]));
@@ -505,13 +508,13 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_up_makes_way() {
+    fn cancelled_work_unblocks_later_work() {
         let node = NodeRoom::new(100);
         let one = Queue::new(node.clone(), 60);
         let two = Queue::new(node.clone(), 60);
         assert!(one.enter(append(60)).is_none());
-        let large = two.enter(append(60)).expect("no room");
-        let small = one.enter(append(10)).expect("the shard has no room");
+        let large = two.enter(append(60)).expect("no capacity");
+        let small = one.enter(append(10)).expect("the shard has no capacity");
         let other = two.enter(append(20)).expect("behind the large one");
         drop(large);
         assert_eq!(sizes(&two.take(usize::MAX)), [20]);

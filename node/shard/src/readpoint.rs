@@ -12,31 +12,33 @@ use weft_proto::v1::Error;
 
 use super::replica::ShardReplica;
 
-/// How long one may wait for a majority. Less than askers give a node, so that one shard without a majority does not
-/// keep back what the node knows of the others.
+/// How long to wait for a majority. It is shorter than the requesters' timeout for a node, so that one shard without a
+/// majority does not withhold the node's results for the others.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The read points of one shard: those who wait while a round is under way share the next one.
+/// The read points of one shard. Requests that arrive during a ReadIndex round share the next round.
 #[derive(Default)]
 pub(super) struct ReadPoints {
-    asked: AtomicU64,
-    /// Held by whoever runs a round.
+    /// The number of requests so far. Each request takes the next number.
+    asked/*=>requests*/: AtomicU64,
+    /// Locked by the request that runs a round.
     last: Mutex<Round>,
 }
 
 /// The last round that ended.
 #[derive(Default)]
 struct Round {
-    /// Whoever asked up to here had asked before it began.
+    /// The requests up to this number arrived before the round began, so its result is valid for them.
     covers: u64,
     confirmed: bool,
 }
 
 impl ShardReplica {
-    /// The epoch under which this node acts, once all that was committed before the call is applied here.
+    /// Confirms leadership with a majority and returns the epoch. On return, all entries committed before the call are
+    /// applied.
     ///
     /// # Errors
-    /// `NOT_OWNER` if this node does not act, or no majority confirms it in time.
+    /// `NOT_OWNER` if this node is not the acting leader, or if no majority confirms it within `CONFIRM_TIMEOUT`.
     pub(super) async fn confirm(&self) -> Result<Epoch, Error> {
         self.acting()?;
         let confirmed = timeout(CONFIRM_TIMEOUT, self.read_point()).await;
@@ -55,7 +57,7 @@ impl ShardReplica {
             return last.confirmed;
         }
         let covers = self.read_points.asked.load(Ordering::Acquire);
-        assert!(covers >= me, "a round covers whoever asked before it");
+        assert!(covers >= me, "a round must cover all earlier requests");
         assert!(covers > last.covers, "a round covers more than the one before");
         let confirmed = group.read_index().await.is_ok();
         *last = Round { covers, confirmed };

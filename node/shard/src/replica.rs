@@ -25,16 +25,16 @@ use super::kafka_groups::CoordinatorSlot;
 use super::queue::Queue;
 use super::readpoint::ReadPoints;
 
-/// The replica's state and what goes with it. Locked for as long as one entry takes to apply.
+/// The replicated state and its checkpoint status. The lock is held while one entry is applied.
 pub(super) struct ReplicaState {
     pub(super) shard: State,
-    /// The position that the last durable checkpoint has.
+    /// The position of the last durable checkpoint.
     pub(super) frozen: Option<LogPosition>,
-    /// A snapshot is being installed: no checkpoint now.
+    /// Set while a snapshot is being installed, when no checkpoint may capture this state.
     pub(super) installing: bool,
 }
 
-/// What readers of a partition watch.
+/// The end of a partition, as seen by its readers.
 #[derive(Default)]
 pub(super) struct Tail {
     /// The offset after the last event that may be read.
@@ -54,22 +54,22 @@ pub(super) struct ShardReplica {
     pub(super) observers: Observers,
     pub(super) read_points: ReadPoints,
     pub(super) kafka_coordinator: CoordinatorSlot,
-    /// Settings of groups have changed, or the outbox has got room.
+    /// Signals a change that dispatch tasks must see: group settings, start offsets, outbox capacity or redrives.
     pub(super) groups_changed: watch::Sender<()>,
-    /// Events wait for their time, or schedules have come or gone on.
+    /// Signals a change to the delayed events or schedules.
     pub(super) timers: watch::Sender<()>,
-    /// Groups may be through with events that publishers wait for.
+    /// Signals that groups may have finished events that publishers are waiting for.
     pub(super) settled: watch::Sender<()>,
-    /// Publishers were told of these outcomes.
-    pub(super) told: Mutex<Vec<HandledTold>>,
+    /// Outcomes that were reported to publishers. The next proposal deletes them from the state.
+    pub(super) told/*=>reported_outcomes*/: Mutex<Vec<HandledTold>>,
     /// Cancelled when the replica leaves this node.
     pub(super) gone: CancellationToken,
     state: Mutex<ReplicaState>,
     tails: Mutex<BTreeMap<PartitionId, Arc<Tail>>>,
-    /// The epoch under which this node acted last, and since when.
-    acts_since: Mutex<Option<(Epoch, Instant)>>,
+    /// The last epoch in which this node was the acting leader, and when that began.
+    acts_since/*=>acting_since*/: Mutex<Option<(Epoch, Instant)>>,
     group: OnceLock<(RaftReplica, watch::Receiver<Leadership>)>,
-    /// The newest position that a durable checkpoint covers, until the group is known.
+    /// Holds the position of a checkpoint that became durable before the Raft group started.
     checkpointed: Mutex<Option<LogPosition>>,
 }
 
@@ -99,18 +99,18 @@ impl ShardReplica {
         replica
     }
 
-    /// The replica, locked.
+    /// Locks the replica's state.
     pub(super) fn state(&self) -> MutexGuard<'_, ReplicaState> {
         self.state.lock()
     }
 
-    /// The group runs.
+    /// Attaches the Raft group once it has started.
     pub(super) fn started(&self, group: RaftReplica) {
         let leadership = group.leadership();
         if let Some(at) = self.lock_checkpointed().take() {
             group.checkpointed(at);
         }
-        // A second call would be a fault of weft-raft; the first group stays.
+        // A second call would be a bug in weft-raft. The first group is kept.
         let _ = self.group.set((group, leadership));
     }
 
@@ -127,7 +127,7 @@ impl ShardReplica {
         self.group.get().map(|(group, _)| group)
     }
 
-    /// Who leads, as this replica knows it. Not acting while the group does not run.
+    /// The leadership as known to this replica. Never acting while the group is not running.
     pub(super) fn leadership(&self) -> Leadership {
         match self.group.get() {
             Some((_, leadership)) if !self.gone.is_cancelled() => leadership.borrow().clone(),
@@ -135,38 +135,38 @@ impl ShardReplica {
         }
     }
 
-    /// The shard's time now, as its next entry would have it.
+    /// The log time that the shard's next entry would get.
     pub(super) fn log_time(&self, previous: Millis) -> Millis {
         let voters = || self.group().map(|group| group.voters().into_values().collect()).unwrap_or_default();
         self.shared.links.log_time(previous, voters)
     }
 
-    /// This node acts under an epoch.
-    pub(super) fn acts(&self, epoch: Epoch) {
+    /// Records that this node is the acting leader in `epoch`.
+    pub(super) fn acts/*=>record_acting*/(&self, epoch: Epoch) {
         let mut since = self.acts_since.lock();
         if since.is_none_or(|(known, _)| known != epoch) {
             *since = Some((epoch, Instant::now()));
         }
     }
 
-    /// For how long it has acted under its present one.
+    /// Milliseconds since this node became the acting leader in its latest epoch.
     pub(super) fn acting_ms(&self) -> u64 {
         let since = self.acts_since.lock().map(|(_, since)| since);
         since.map_or(0, |since| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Who leads, on change. `None` while the group does not run.
+    /// Watches the leadership. Returns `None` until the group has started.
     pub(super) fn leaderships(&self) -> Option<watch::Receiver<Leadership>> {
         self.group.get().map(|(_, leadership)| leadership.clone())
     }
 
-    /// The leadership under which this node acts, or the refusal to answer with.
+    /// Returns the leadership if this node is the acting leader, or else the `NOT_OWNER` error to respond with.
     pub(super) fn acting(&self) -> Result<Leadership, weft_proto::v1::Error> {
         let leadership = self.leadership();
         if leadership.acting {
             return Ok(leadership);
         }
-        // A leader that does not act yet is no better hint than none.
+        // If this node is elected but not yet acting, redirecting the caller to it would not help.
         let hint = leadership.leader.filter(|leader| *leader != self.shared.me());
         Err(rejections::elsewhere(hint))
     }
@@ -177,20 +177,20 @@ impl ShardReplica {
             let tail = self.tail(partition);
             let before = tail.end.swap(end.0, Ordering::Release);
             if before > end.0 {
-                // Only others can bring that about: a peer that forgot what it had acknowledged, and led all the same.
-                tracing::error!(shard = %self.shard, %partition, before, %end, "events that could be read are gone");
+                // This happens only if a peer lost acknowledged entries and still became the leader.
+                tracing::error!(shard = %self.shard, %partition, before, %end, "the end of a partition moved backwards, so committed events are lost");
             }
             tail.wake();
         }
     }
 
-    /// Publishes what the whole state holds: after a start or a snapshot.
+    /// Publishes the ends of all partitions and drops their caches, after a start or a snapshot.
     pub(super) fn reload(&self) {
         let ends: Vec<_> = {
             let state = self.state();
             let tails = self.tails();
             let ends = state.shard.partitions().map(|(id, partition)| (id, partition.end()));
-            // What never held anything, and was never read, has no tail: there may be hundreds of thousands of them.
+            // Allocate no tail for partitions that were never written or read. There may be hundreds of thousands.
             ends.filter(|(id, end)| *end > Offset(0) || tails.contains_key(id)).collect()
         };
         for (partition, _) in &ends {
@@ -217,12 +217,12 @@ impl ShardReplica {
         self.tails().get(&partition).map_or(0, |tail| tail.end.load(Ordering::Acquire))
     }
 
-    /// The first offset held: what is before was let go.
+    /// The first offset that retention has not deleted.
     pub(super) fn start(&self, partition: PartitionId) -> u64 {
         self.state().shard.partition(partition).map_or(0, |partition| partition.start().0)
     }
 
-    /// Whether somebody reads the partition live.
+    /// Whether the partition has live readers.
     pub(super) fn has_readers(&self, partition: PartitionId) -> bool {
         self.tails().get(&partition).is_some_and(|tail| tail.readers.load(Ordering::Relaxed) > 0)
     }
@@ -235,8 +235,8 @@ impl ShardReplica {
         Reader { tail, notify: notify.clone() }
     }
 
-    /// Stored batches from the one that contains `from` on, whole and committed, while they fit `bytes_max`
-    /// (at least one); empty at the end. What the topic has let go is passed over.
+    /// Reads whole committed batches, starting with the one that contains `from`, up to `bytes_max` but at least one.
+    /// Skips events deleted by retention or compaction. The result is empty at the end of the partition.
     pub(super) async fn read(
         self: &Arc<Self>,
         partition: PartitionId,
@@ -261,7 +261,8 @@ impl ShardReplica {
         Ok(batches)
     }
 
-    /// A group counts what has gone as handled, so nothing else may be missing between what was read.
+    /// Fails if `batches` have a gap that retention or compaction cannot explain. A group counts missing offsets as
+    /// processed, so such a gap would lose events silently.
     pub(super) fn check_gaps(&self, partition: PartitionId, from: u64, batches: &[Bytes]) -> io::Result<()> {
         let mut next = from;
         let mut gap = None;
@@ -273,7 +274,7 @@ impl ShardReplica {
             next = header.end_offset();
         }
         let Some((first, end)) = gap else { return Ok(()) };
-        // Now, and not before it was read: more may have gone since.
+        // Check the state after the read, because more events may have been deleted during it.
         let state = self.state();
         let is_whole = state.shard.partition(partition).is_some_and(|partition| partition.whole_from().0 < end);
         if !is_whole || state.installing {
@@ -283,8 +284,8 @@ impl ShardReplica {
         Err(io::Error::new(io::ErrorKind::InvalidData, message))
     }
 
-    /// The offset of the first batch from `start` on that was stored at log time `since` or later; the end if there is none.
-    /// Log time never runs backwards within a shard, so halves are looked at.
+    /// Returns the offset of the first batch from `start` whose log time is at least `since`, or the end if there is
+    /// none. Log time never decreases within a shard, so this is a binary search.
     pub(super) async fn seek(self: &Arc<Self>, partition: PartitionId, start: u64, since: Millis) -> io::Result<u64> {
         let mut low = start;
         let mut high = self.end(partition);
@@ -295,7 +296,8 @@ impl ShardReplica {
             if header.log_time_ms < since.0 {
                 low = header.end_offset();
             } else {
-                // What is before the middle of a batch is the batch before it; and before the middle of nothing, what is before that.
+                // Continue below the batch that contains `middle`. If `middle` is in a gap, the batch starts after it,
+                // so continue below `middle`.
                 high = header.base_offset.min(middle).max(low);
             }
         }
@@ -325,7 +327,7 @@ impl Tail {
     }
 }
 
-/// Keeps a partition's newest batches in memory while it lives.
+/// Registers a live reader. While it exists, the partition's new batches enter the tail cache.
 pub(super) struct Reader {
     tail: Arc<Tail>,
     notify: Arc<Notify>,

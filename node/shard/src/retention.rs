@@ -1,7 +1,8 @@
 //! Retention: one task per shard periodically deletes expired events while this node leads it. The task also sets how far partitions
 //! are compacted; see `compaction`.
 //!
-//! It only says what is there: `weft_cluster::retention` decides, and the owner has that committed, so that all replicas do the same.
+//! `weft_cluster::retention` decides from the segments' sizes and ages. The owner task commits the decision, so that
+//! all replicas delete the same events.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,15 +21,15 @@ use super::kafka_groups;
 use super::queue::{Trim, Work};
 use super::replica::ShardReplica;
 
-/// When the last event of a segment was stored, by the offset after it.
+/// Caches the log time of each segment's last event, by the segment's end offset.
 type Ages = BTreeMap<(PartitionId, Offset), Millis>;
 
-/// Looks at all partitions whose topics let events go, until the replica is gone.
+/// Periodically applies retention to all partitions that have a limit, until the replica stops.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let mut ages = Ages::new();
-    let mut looks = interval(replica.shared.config.retention_interval);
+    let mut checks = interval(replica.shared.config.retention_interval);
     loop {
-        looks.tick().await;
+        checks.tick().await;
         if replica.acting().is_err() {
             ages.clear();
             continue;
@@ -38,13 +39,13 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
         if !trims.is_empty()
             && let Err(error) = commit(&replica, trims).await
         {
-            tracing::debug!(shard = %replica.shard, reason = error.message, "what may go stays until the next look");
+            tracing::debug!(shard = %replica.shard, reason = error.message, "cannot commit retention; retrying at the next interval");
         }
     }
 }
 
-/// Which partitions may begin later.
-async fn look(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition> {
+/// Returns the partitions whose start offset or compaction target can advance.
+async fn look/*=>due_trims*/(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition> {
     let (limited, log_time) = {
         let state = replica.state();
         let limited = state.shard.limited().map(|(id, partition)| (id, *partition.retention()));
@@ -59,7 +60,7 @@ async fn look(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition
     for (id, retention) in limited {
         let mut segments = replica.segments.held(id);
         if let Err(error) = date(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {
-            // Its shard is fenced, or read again from another replica.
+            // If the segment is corrupt, the replica is fenced and rebuilt from another one.
             tracing::warn!(partition = %id, %error, "cannot read event timestamps; retention skips this partition");
             continue;
         }
@@ -80,8 +81,8 @@ async fn look(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition
     trims
 }
 
-/// Notes how old segments are, from the oldest to the first that is too young to go.
-async fn date(
+/// Fills in the segments' ages, from the oldest up to the first that is too young to delete or compact.
+async fn date/*=>fill_in_ages*/(
     replica: &Arc<ShardReplica>,
     id: PartitionId,
     retention: &Retention,
@@ -97,7 +98,7 @@ async fn date(
             Some(newest) => *newest,
             None => match replica.read(id, segment.end.0.saturating_sub(1), 1).await?.first() {
                 Some(last) => Millis(Header::read(last).map_err(io::Error::other)?.log_time_ms),
-                // It is not published yet.
+                // The segment's last batch is not yet visible to readers.
                 None => return Ok(()),
             },
         };
@@ -110,13 +111,13 @@ async fn date(
     Ok(())
 }
 
-/// Has partitions begin later; what came of it, the shard's state says.
+/// Commits new start offsets and compaction targets. Their effects must be read from the shard's state.
 ///
 /// # Errors
 /// `NOT_OWNER`; `OUTCOME_UNKNOWN`.
 async fn commit(replica: &ShardReplica, trims: Vec<TrimPartition>) -> Result<(), Error> {
     let (reply, outcome) = oneshot::channel();
-    // Held while it waits for room: dropped, it would give its place up.
-    let _place = replica.queue.enter(Work::Trim(Trim { trims, reply, permit: None }));
+    // Dropping the slot would remove the command from the queue.
+    let _slot = replica.queue.enter(Work::Trim(Trim { trims, reply, permit: None }));
     outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }

@@ -9,18 +9,18 @@ use weft_proto::internal::v1::{
     DropGroup, DropTopic, GroupRecord, PutGroup, PutPartition, PutSchedule, ShardEntry, TopicRecord,
 };
 
-/// Settings in one proposal; the rest goes with the next.
+/// The maximum number of settings per proposal. The rest go into the next one.
 pub(super) const SETTINGS_MAX: usize = 1024;
 
-/// Puts into `entry` what the shard lacks of the registry's topics and groups. Returns how much; when that is
-/// `SETTINGS_MAX` or more, there may be more.
+/// Adds to `entry` the changes that the shard needs to match the registry's topics, groups and schedules. Returns their
+/// number. If that is `SETTINGS_MAX` or more, there may be further changes.
 ///
-/// `settled`: an earlier registry of which the shard has everything. Then only what has changed since is looked at: a cluster may
-/// have 100,000 topics, and each that is created comes by here.
+/// `synced` is an earlier registry state that the shard is known to match. If it is given, only the differences are
+/// examined, because a cluster may have 100,000 topics and this runs for each one that is created.
 pub(super) fn add(
     entry: &mut ShardEntry,
     registry: &registry::State,
-    settled: Option<&registry::State>,
+    synced: Option<&registry::State>,
     shard: ShardId,
     state: &State,
 ) -> usize {
@@ -33,9 +33,10 @@ pub(super) fn add(
             + schedules
     };
     let before = count(entry);
-    // The owner before this one may have known what is in neither of two registries.
-    let topics = match settled.filter(|settled| !registry.has_forgotten_since(settled)) {
-        Some(settled) => registry.topics_since(settled),
+    // A previous leader may have added a topic that was created and deleted between the two registry states. That case
+    // needs a full scan.
+    let topics = match synced.filter(|synced| !registry.has_forgotten_since(synced)) {
+        Some(synced) => registry.topics_since(synced),
         None => {
             let here = state.partitions().map(|(id, _)| id.topic);
             registry.topics_of_shard(shard).map(|topic| TopicId(topic.id)).chain(here).collect()
@@ -45,7 +46,7 @@ pub(super) fn add(
         if count(entry) - before >= SETTINGS_MAX {
             break;
         }
-        // Only what the registry knows to be gone: a copy that lags does not know the newest topics.
+        // Drop only topics that the registry knows to be deleted, because a lagging copy lacks the newest topics.
         if registry.topic_gone(topic) {
             let is_here = state.partitions_of(topic).next().is_some();
             entry.drop_topics.extend(is_here.then_some(DropTopic { topic: topic.0 }));
@@ -84,9 +85,9 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
         }
     }
     for schedule in registry.schedules_of(id) {
-        let place = place_of(schedule, record);
-        if ours.contains(&place) && !state.schedules().knows(ScheduleId(schedule.id)) {
-            let put = PutSchedule { schedule: schedule.id, topic, partition: place.index };
+        let target = place_of(schedule, record);
+        if ours.contains(&target) && !state.schedules().knows(ScheduleId(schedule.id)) {
+            let put = PutSchedule { schedule: schedule.id, topic, partition: target.index };
             entry.timed.get_or_insert_default().put_schedules.push(put);
         }
     }
@@ -114,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    /// A registry that has given out ids up to 9, with one shard. Each of these topics has two partitions.
+    /// A registry with one shard that has assigned topic IDs up to 9. Each topic in `ids` has two partitions.
     fn with_topics(ids: RangeInclusive<u32>) -> registry::State {
         let topic = |id| {
             let namespace = "default".into();
@@ -127,21 +128,21 @@ mod tests {
         registry::State::from_proto(state).expect("a good state")
     }
 
-    fn lacking(registry: &registry::State, settled: Option<&registry::State>, shard: &State) -> ShardEntry {
+    fn lacking(registry: &registry::State, synced: Option<&registry::State>, shard: &State) -> ShardEntry {
         let mut entry = ShardEntry::default();
-        add(&mut entry, registry, settled, ShardId(0), shard);
+        add(&mut entry, registry, synced, ShardId(0), shard);
         entry
     }
 
     #[test]
-    fn only_topics_that_have_changed_are_looked_at() {
+    fn examines_only_changed_topics() {
         let before = with_topics(1..=3);
         let now = with_topics(2..=4);
         let put = |entry: &ShardEntry| entry.put_partitions.iter().map(|put| put.topic).collect::<Vec<_>>();
         let mut shard = State::default();
         let first = lacking(&before, None, &shard);
         assert_eq!(put(&first), [1, 1, 2, 2, 3, 3]);
-        assert_eq!(put(&lacking(&now, Some(&before), &shard)), [4, 4], "nobody asks whether it has the others");
+        assert_eq!(put(&lacking(&now, Some(&before), &shard)), [4, 4], "unchanged topics are not examined");
 
         let mut apply = |index, entry| {
             let at = LogPosition { term: 1, index };
@@ -151,12 +152,12 @@ mod tests {
         let shard = apply(1, first);
         let next = lacking(&now, Some(&before), &shard);
         assert_eq!((put(&next), &next.drop_topics[..]), (vec![4, 4], &[DropTopic { topic: 1 }][..]));
-        assert_eq!(lacking(&now, None, &shard), next, "a look at all finds the same");
+        assert_eq!(lacking(&now, None, &shard), next, "a full scan finds the same");
         assert_eq!(lacking(&now, None, &apply(2, next)), ShardEntry::default());
     }
 
     #[test]
-    fn what_an_earlier_owner_knew_goes_though_this_one_has_never_seen_it() {
+    fn drops_deleted_topic_known_only_to_previous_leader() {
         let ahead = with_topics(1..=4);
         let now = with_topics(1..=3);
         let behind = RegistryState { next_topic_id: 4, ..now.to_proto() };

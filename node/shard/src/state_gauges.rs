@@ -6,7 +6,7 @@ use weft_cluster::shard::State;
 
 /// One gauge for each limit. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Gauges {
+pub(super) struct Gauges/*=>StateGauges*/ {
     delayed: Gauge,
     awaited: Gauge,
     ids: Gauge,
@@ -42,8 +42,8 @@ impl Gauges {
     }
 }
 
-/// One shard's part of the gauges, while this node owns it.
-pub(super) struct Held {
+/// One shard's contribution to the gauges while this node leads it. Dropping it subtracts the contribution.
+pub(super) struct Held/*=>ShardGaugeShare*/ {
     gauges: Gauges,
     counts: [i64; 4],
 }
@@ -53,14 +53,14 @@ impl Held {
         Held { gauges, counts: [0; 4] }
     }
 
-    /// What the shard holds now.
-    pub(super) fn look(&mut self, shard: &State) {
+    /// Updates the contribution from the shard's state.
+    pub(super) fn look/*=>update*/(&mut self, shard: &State) {
         let counts =
             [shard.delayed().len(), shard.awaited().count(), shard.known_ids(), shard.outbox().records().len()];
         self.set(counts.map(|count| i64::try_from(count).unwrap_or(i64::MAX)));
     }
 
-    /// Another node owns it.
+    /// Removes the contribution, because this node does not lead the shard.
     pub(super) fn clear(&mut self) {
         self.set([0; 4]);
     }

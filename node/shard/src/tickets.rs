@@ -16,28 +16,28 @@ impl ShardManager {
     /// # Errors
     ///
     /// `NOT_FOUND`, `NOT_OWNER`, or `OUTCOME_UNKNOWN`, which is safe to retry.
-    pub async fn ticket(&self, caller: &Caller, ask: AskTicket) -> Result<v1::Ticket, Error> {
-        let id = PartitionId { topic: TopicId(ask.topic), index: ask.partition };
+    pub async fn ticket(&self, caller: &Caller, request: AskTicket) -> Result<v1::Ticket, Error> {
+        let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
         let shard = self.inner.shared.view().shard_of(id);
         let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
         replica.confirm().await?;
-        let look = || {
-            let found = replica.state().shard.delayed().ticket(id, ask.ticket);
+        let lookup = || {
+            let found = replica.state().shard.delayed().ticket(id, request.ticket);
             found.ok_or_else(|| {
-                error(ErrorCode::NotFound, format!("partition {} has no ticket {}", id.index, ask.ticket))
+                error(ErrorCode::NotFound, format!("partition {} has no ticket {}", id.index, request.ticket))
             })
         };
-        let found = look()?;
-        if !ask.cancel || matches!(found, Ticket::Ended(_)) {
+        let found = lookup()?;
+        if !request.cancel || matches!(found, Ticket::Ended(_)) {
             return Ok(told(found));
         }
-        tracing::info!(%caller, partition = %id, ticket = ask.ticket, "cancelling a delayed event");
-        timer::commit(&replica, TimedCommands { cancel_tickets: vec![ask.ticket], ..TimedCommands::default() }).await?;
-        look().map(told)
+        tracing::info!(%caller, partition = %id, ticket = request.ticket, "cancelling a delayed event");
+        timer::commit(&replica, TimedCommands { cancel_tickets: vec![request.ticket], ..TimedCommands::default() }).await?;
+        lookup().map(told)
     }
 }
 
-fn told(ticket: Ticket) -> v1::Ticket {
+fn told/*=>ticket_to_proto*/(ticket: Ticket) -> v1::Ticket {
     let (state, deliver_at_ms, offset) = match ticket {
         Ticket::Waiting(due) => (TicketState::Waiting, due.0, None),
         Ticket::Ended(Ended::Delivered(offset)) => (TicketState::Delivered, 0, Some(offset.0)),

@@ -49,25 +49,25 @@ impl Default for GroupLabels {
     }
 }
 
-/// What a group has before it, over the partitions that this node owns.
+/// A group's backlog and flow on the partitions that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Waiting {
-    /// Events that it has not handled.
+pub(super) struct Waiting/*=>GroupBacklog*/ {
+    /// The number of unprocessed events.
     pub(super) lag: u64,
-    /// Of these, those that are with consumers.
+    /// The number of unprocessed events that are with consumers.
     pub(super) in_flight: u64,
-    /// For how long the oldest of them has been stored.
+    /// The age of the oldest unprocessed event.
     pub(super) oldest_seconds: f64,
-    /// The share of their time that its consumers work on these partitions.
+    /// The fraction of time that the group's consumers spend working on these partitions.
     pub(super) utilisation: f64,
-    /// From when an event was stored until its ack, on average and lately.
+    /// The recent mean time from storing an event to its ack.
     pub(super) response_seconds: f64,
-    /// The same of an M/M/c queue; infinite if it would grow for ever.
+    /// The response time predicted by an M/M/c queue model. Infinite if the queue would grow without bound.
     pub(super) predicted_seconds: f64,
 }
 
 impl Waiting {
-    /// Takes in those of another partition, or of another group.
+    /// Merges in the values of another partition or group.
     pub(super) fn add(&mut self, other: Waiting) {
         self.lag += other.lag;
         self.in_flight += other.in_flight;
@@ -77,7 +77,7 @@ impl Waiting {
         self.predicted_seconds = self.predicted_seconds.max(other.predicted_seconds);
     }
 
-    /// No events, and what was measured of their flow.
+    /// Returns a backlog with flow measurements and no events.
     pub(super) fn of_flow(flow: &GroupFlow) -> Waiting {
         let unsteady = if flow.utilisation >= 1.0 { f64::INFINITY } else { 0.0 };
         Waiting {
@@ -101,7 +101,7 @@ pub(crate) struct TopicMetrics {
 }
 
 impl TopicMetrics {
-    /// Room for so many topics, and as many groups.
+    /// Gives up to `label_sets_max` topics, and as many groups, their own labels.
     pub(super) fn new(label_sets_max: usize) -> TopicMetrics {
         TopicMetrics {
             topics: LabelLimiter::new(label_sets_max),
@@ -120,7 +120,7 @@ impl TopicMetrics {
             let topic = topic.name.clone();
             self.topics.place(TopicLabels { namespace, topic })
         });
-        // One that is not known any more is not worth a place.
+        // A deleted topic is counted as `other`, so that it does not use a label set.
         let labels = labels.unwrap_or_default();
         Stored { events: self.events.get_or_create_owned(&labels), bytes: self.bytes.get_or_create_owned(&labels) }
     }
@@ -142,8 +142,8 @@ impl TopicMetrics {
         self.parked.get_or_create_owned(&self.group(registry, topic, group))
     }
 
-    /// Takes what all groups have before them now, and forgets what the registry has forgotten.
-    pub(super) fn look(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), Waiting>) {
+    /// Replaces the backlogs of all groups, and removes the series of deleted topics and groups.
+    pub(super) fn look/*=>update*/(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), Waiting>) {
         for gone in self.topics.sweep(|labels| registry.topic(&labels.namespace, &labels.topic).is_some()) {
             self.events.remove(&gone);
             self.bytes.remove(&gone);
@@ -188,7 +188,7 @@ impl TopicMetrics {
 
 impl fmt::Debug for TopicMetrics {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Named").finish_non_exhaustive()
+        out.debug_struct("TopicMetrics").finish_non_exhaustive()
     }
 }
 
@@ -232,24 +232,24 @@ impl Collector for TopicMetrics {
 
 /// The counters of one topic.
 #[derive(Clone)]
-struct Stored {
+struct Stored/*=>TopicCounters*/ {
     events: Counter,
     bytes: Counter,
 }
 
 /// The counters of the topics that a shard's owner appends to. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Topics(Arc<BTreeMap<TopicId, Stored>>);
+pub(super) struct Topics/*=>TopicCounterCache*/(Arc<BTreeMap<TopicId, Stored>>);
 
 impl Topics {
-    /// Looks a topic up, unless it is known.
-    pub(super) fn meet(&mut self, id: TopicId, named: &TopicMetrics, registry: &State) {
+    /// Caches a topic's counters, unless they are already cached.
+    pub(super) fn meet/*=>register*/(&mut self, id: TopicId, metrics: &TopicMetrics, registry: &State) {
         if !self.0.contains_key(&id) {
-            Arc::make_mut(&mut self.0).insert(id, named.topic(registry, id));
+            Arc::make_mut(&mut self.0).insert(id, metrics.topic(registry, id));
         }
     }
 
-    /// Counts a batch of a topic that was met.
+    /// Counts a stored batch. Does nothing if `register` was not called for the topic.
     pub(super) fn stored(&self, id: TopicId, events: u32, bytes: usize) {
         if let Some(stored) = self.0.get(&id) {
             stored.events.inc_by(events.into());
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flow_of_a_group_is_on_the_page() {
+    fn exports_group_flow_metrics() {
         let page = |stored| {
             let worked_us = 5_000_000;
             let response_us = 7_500_000;

@@ -1,4 +1,4 @@
-//! Exports what subscribers cannot read of a partition: its delayed events and its pending redeliveries.
+//! Exports the parts of a partition that subscribers cannot read: its delayed events and its pending redeliveries.
 
 use std::ops::Range;
 

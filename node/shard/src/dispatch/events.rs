@@ -15,13 +15,13 @@ use weft_cluster::ids::{Millis, PartitionId, TopicId};
 use super::super::replica::ShardReplica;
 use super::room_of;
 
-/// Bytes of batches kept at hand by one group's task; the last batch read may exceed it.
-const KEPT_BYTES_MAX: usize = 4 << 20;
+/// The maximum bytes of batches cached by one group's task. A single batch may exceed it.
+const KEPT_BYTES_MAX/*=>CACHED_BYTES_MAX*/: usize = 4 << 20;
 /// Bytes read at a time.
 const READ_BYTES_MAX: usize = 256 << 10;
 
-/// A batch taken apart.
-struct Loaded {
+/// A cached batch, split into records.
+struct Loaded/*=>CachedBatch*/ {
     end: u64,
     records: Vec<Record>,
     stored: Millis,
@@ -31,16 +31,16 @@ struct Loaded {
 #[derive(Clone)]
 struct Record {
     bytes: Bytes,
-    /// When the event happened, by its producer.
+    /// The event's own time, set by its producer.
     happened: Millis,
 }
 
-/// An event that is at hand.
-pub(super) struct Known {
-    /// Encoded.
+/// An event that is ready for delivery.
+pub(super) struct Known/*=>CachedEvent*/ {
+    /// The encoded event.
     pub(super) bytes: Bytes,
     pub(super) happened: Millis,
-    /// In log time.
+    /// The event's log time.
     pub(super) stored: Millis,
 }
 
@@ -58,8 +58,9 @@ impl Events {
         Events { replica, topic, loaded: BTreeMap::new(), ages: VecDeque::new(), bytes: 0 }
     }
 
-    /// Reads on from the batch that has `from`, or the next one. Returns where it begins, or `from` if that is before it, and its events
-    /// with those of the next ones, in order; none at the end. What `filter` does not want is skipped.
+    /// Reads the next batches, starting with the one that contains or follows `from`, and returns the outlines of their
+    /// events in order. Also returns the first batch's base offset, or `from` if that is lower. There are no outlines
+    /// at the end of the partition. Events that do not match `filter` are marked as skipped.
     pub(super) async fn outlines(
         &mut self,
         partition: u32,
@@ -83,8 +84,8 @@ impl Events {
             };
             let mut events: Vec<Outline> = batch.envelopes().map(outline).collect();
             let wanted = filter.map(|filter| filter.pick(&batch)).transpose().map_err(damaged)?;
-            for place in wanted.unwrap_or_default() {
-                events[place as usize].skipped = false;
+            for index in wanted.unwrap_or_default() {
+                events[index as usize].skipped = false;
             }
             let begins = batch.header().base_offset;
             if all.is_empty() {
@@ -125,14 +126,14 @@ impl Events {
         Ok(event)
     }
 
-    /// The next stored batches, without compression: their events go out one by one.
+    /// Reads the next batches and decompresses them, because their events are delivered individually.
     async fn read(&self, id: PartitionId, from: u64) -> io::Result<Vec<Batch>> {
         let mut batches = Vec::new();
         let mut bytes = 0;
         for stored in self.replica.read(id, from, READ_BYTES_MAX).await? {
             let batch = Batch::parse(stored).map_err(damaged)?;
             bytes += batch.plain_len();
-            // More than is kept would push out what was asked for.
+            // Reading more than the cache holds would evict the requested event.
             if bytes > KEPT_BYTES_MAX && !batches.is_empty() {
                 break;
             }
@@ -141,11 +142,11 @@ impl Events {
         Ok(batches)
     }
 
-    fn at_hand(&self, partition: u32, offset: u64) -> Option<Known> {
+    fn at_hand/*=>cached*/(&self, partition: u32, offset: u64) -> Option<Known> {
         find(&self.loaded, partition, offset)
     }
 
-    fn keep(&mut self, partition: u32, batch: &Batch) -> io::Result<()> {
+    fn keep/*=>insert*/(&mut self, partition: u32, batch: &Batch) -> io::Result<()> {
         let key = (partition, batch.header().base_offset);
         if self.loaded.contains_key(&key) {
             return Ok(());
@@ -168,14 +169,14 @@ impl Events {
             let Some(oldest) = self.ages.pop_front() else { break };
             self.bytes -= self.loaded.remove(&oldest).map_or(0, |loaded| loaded.bytes);
         }
-        assert_eq!(self.ages.len(), self.loaded.len(), "each batch at hand has its turn to go");
-        assert_eq!(self.ages.back(), Some(&key), "what was just read stays");
-        assert!(self.ages.len() > 1 || self.bytes == batch.bytes().len(), "only what is at hand is counted");
+        assert_eq!(self.ages.len(), self.loaded.len(), "each cached batch must be in the eviction queue");
+        assert_eq!(self.ages.back(), Some(&key), "the newest batch must not be evicted");
+        assert!(self.ages.len() > 1 || self.bytes == batch.bytes().len(), "the byte count must match the cached batches");
         Ok(())
     }
 }
 
-/// The event at an offset, if its batch is one of these.
+/// Returns the event at an offset, if its batch is in `loaded`.
 fn find(loaded: &BTreeMap<(u32, u64), Loaded>, partition: u32, offset: u64) -> Option<Known> {
     let ((_, base), loaded) = loaded.range((partition, 0)..=(partition, offset)).next_back()?;
     let index = usize::try_from(offset - base).ok()?;
@@ -187,7 +188,8 @@ fn damaged(error: weft_batch::BatchError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// When an event's time to live is over, in this process's time. `clock`: one moment in this process's time and in log time.
+/// Returns the local instant at which an event's TTL expires, if it has one. The last argument is the current time as
+/// both a local instant and a log time.
 fn expires(stored: Millis, ttl_s: u32, (now, log_time): (std::time::Instant, Millis)) -> Option<std::time::Instant> {
     let over = stored.0.saturating_add(i64::from(ttl_s) * 1_000);
     let left = u64::try_from(over.saturating_sub(log_time.0)).unwrap_or(0);
@@ -206,7 +208,7 @@ mod tests {
         let loaded = BTreeMap::from([((0, 9), batch(9)), ((1, 4), batch(4))]);
         let found = |partition, offset| find(&loaded, partition, offset).map(|event| event.bytes);
         assert_eq!((found(1, 5), found(0, 9)), (Some("b".into()), Some("a".into())));
-        // Before these lies a batch of another partition, whose offsets are greater.
+        // The preceding map entry may be a batch of another partition, with higher offsets.
         assert_eq!([found(1, 3), found(1, 6), found(2, 0), found(0, 0)], [const { None }; 4]);
     }
 }

@@ -13,21 +13,21 @@ use weft_proto::internal::v1::FlowCounts;
 use super::super::replica::ShardReplica;
 use super::events::Known;
 
-/// The meter of a group's task, which others may read. Cheap to clone.
+/// The flow meter of a group's task, shared with its readers. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Flow(Arc<Mutex<Meter>>);
 
-/// An event that goes to a consumer.
-pub(super) struct Given {
+/// The timing of one delivery.
+pub(super) struct Given/*=>DeliveryTiming*/ {
     partition: u32,
     offset: u64,
     since_stored: Duration,
-    /// How long it took to be stored, if nobody was given it before.
+    /// The time from the event's creation until it was stored. Set only for the first attempt.
     transport: Option<Duration>,
 }
 
 impl Given {
-    /// `log_time`: now.
+    /// `log_time` is the current log time.
     pub(super) fn of(delivery: &Delivery, event: &Known, log_time: Millis) -> Given {
         Given {
             partition: delivery.partition,
@@ -43,14 +43,14 @@ impl Flow {
         Flow(Arc::new(Mutex::new(Meter::new(now()))))
     }
 
-    /// What was measured lately on a partition.
+    /// Returns the recent measurements for a partition.
     pub(super) fn read(&self, partition: u32) -> FlowCounts {
         let (counts, over, in_flight) = self.0.lock().read(now(), partition);
         counts.to_proto(over, in_flight)
     }
 
-    /// Looks where the partitions end, and how much of them is with consumers.
-    pub(super) fn look(&self, replica: &ShardReplica, topic: TopicId, core: &Dispatcher) {
+    /// Samples each partition's end offset and number of in-flight events.
+    pub(super) fn look/*=>sample*/(&self, replica: &ShardReplica, topic: TopicId, core: &Dispatcher) {
         let now = now();
         let mut meter = self.0.lock();
         for (index, in_flight) in core.in_flight_by_partition() {
@@ -58,22 +58,22 @@ impl Flow {
         }
     }
 
-    /// Events go to a consumer together.
-    pub(super) fn given(&self, given: &[Given]) {
+    /// Records events that are delivered to a consumer together.
+    pub(super) fn given/*=>record_deliveries*/(&self, timings: &[Given]) {
         let now = now();
         let mut meter = self.0.lock();
-        for Given { partition, offset, since_stored, transport } in given {
+        for Given { partition, offset, since_stored, transport } in timings {
             meter.given(now, *partition, *offset, *since_stored, *transport);
         }
     }
 
-    /// A consumer has acked events; returns those that were timed.
+    /// Records a consumer's acks, and returns the timings of the sampled events among them.
     pub(super) fn acked(&self, consumer: ConsumerId, acked: &[ProposedRange]) -> Vec<Timed> {
         self.0.lock().acked(now(), consumer, acked)
     }
 
-    /// What the core wants done now with events that nobody has acked.
-    pub(super) fn note(&self, now: std::time::Instant, effect: &Effect) {
+    /// Records a dispatcher effect that skips, fails, dead-letters or expires events.
+    pub(super) fn note/*=>record_effect*/(&self, now: std::time::Instant, effect: &Effect) {
         let meter = || self.0.lock();
         match effect {
             Effect::Skip { propose } => {
@@ -86,13 +86,13 @@ impl Flow {
         }
     }
 
-    /// Events count as handled, whoever said so.
+    /// Records that events count as processed, whether they were acked or settled otherwise.
     pub(super) fn settled(&self, partition: u32, ranges: &[(u64, u64)]) {
         let mut meter = self.0.lock();
         ranges.iter().for_each(|(first, last)| meter.settled(partition, *first, *last));
     }
 
-    /// A consumer has gone.
+    /// Records that a consumer has left.
     pub(super) fn left(&self, consumer: ConsumerId) {
         self.0.lock().left(consumer);
     }
@@ -102,7 +102,7 @@ fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
-/// Clocks of producers may be ahead: then it took no time.
+/// Returns the time from `from` to `to`, or zero if it is negative, because a producer's clock may be ahead.
 fn between(from: Millis, to: Millis) -> Duration {
     Duration::from_millis(u64::try_from(to.0.saturating_sub(from.0)).unwrap_or(0))
 }

@@ -31,7 +31,7 @@ use super::{Message, redrive, room_of};
 
 /// Bytes of events in one delivery frame; one event may exceed it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
-/// Inputs handled before what they caused is sent out.
+/// The maximum number of inputs handled before their effects are executed.
 const INPUTS_PER_TURN: usize = 256;
 /// How long a task without consumers remembers its suspects, for a crashed consumer to restart.
 const SUSPECTS_LINGER: Duration = Duration::from_secs(600);
@@ -76,7 +76,7 @@ pub(super) async fn run(
         linger_until = (is_idle && task.core.has_suspects())
             .then(|| linger_until.unwrap_or_else(|| Instant::now() + SUSPECTS_LINGER));
         if is_idle && linger_until.is_none_or(|until| until <= Instant::now()) {
-            // Whoever comes now finds the channel closed and starts a new task.
+            // A consumer that joins after this finds the channel closed and starts a new task.
             inputs.close();
             if inputs.is_empty() {
                 return;
@@ -124,7 +124,7 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-struct Task {
+struct Task/*=>DispatchTask*/ {
     replica: Arc<ShardReplica>,
     topic: TopicId,
     group: GroupId,
@@ -135,31 +135,31 @@ struct Task {
     effects: Vec<Effect>,
     consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<DeliveryFrame>>,
     events: Events,
-    /// Partitions on which a seek has sent the group elsewhere.
-    sought: Vec<u32>,
-    /// Per partition, from where the core wants more.
+    /// Partitions with a committed seek, which must be reopened.
+    sought/*=>pending_seeks*/: Vec<u32>,
+    /// For each partition, the offset from which the dispatcher needs more events.
     wants: BTreeMap<u32, u64>,
-    /// More may be there for them.
+    /// Whether new events may be available for `wants`.
     more: bool,
     round: Round,
     config: Config,
-    /// Which events the group wants; `None`: all.
+    /// The group's filter, or `None` to deliver all events.
     filter: Option<Filter>,
-    /// Given up, and not proposed yet: the shard's outbox is full.
+    /// Dead letters that are not yet in a round. They wait here while the shard's outbox is full.
     parked: VecDeque<(u32, ParkedEvent)>,
-    /// Handled events that the core is to give out once more: it does not know yet how large they are.
+    /// Acked events to redeliver. They are read first, because the dispatcher needs their sizes.
     redelivered: VecDeque<(u32, u64, Failures)>,
     /// The offset of the first redrive that is not loaded.
     next_redrive: u64,
-    /// Of the redelivered events, how many the round that is under way asks for.
+    /// For each partition, the number of redeliveries in the round in flight.
     redelivering: BTreeMap<u32, u64>,
-    /// By token, whose ack it is, what was said with it, and who waits for the answer.
+    /// For each ack token: the consumer, its result, and the reply channel.
     replies: BTreeMap<u64, (ConsumerId, Bytes, oneshot::Sender<Vec<AckRefusal>>)>,
     tokens: u64,
     notify: Arc<Notify>,
     readers: Vec<Reader>,
     flow: Flow,
-    /// Of this group, among the metrics.
+    /// This group's counter of dead letters.
     parked_metric: Counter,
 }
 
@@ -234,7 +234,7 @@ impl Task {
         }
     }
 
-    /// Returns the event that is delivered under an offset, unless it no longer exists.
+    /// Returns the event that is delivered under an offset, unless it was deleted.
     async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
         if offset < REDRIVE_OFFSETS_FROM {
             return self.events.event(partition, offset).await;
@@ -242,7 +242,7 @@ impl Task {
         Ok(redrive::event(&self.replica, PartitionId { topic: self.topic, index: partition }, self.group, offset))
     }
 
-    /// Opens a partition, or opens it anew, at the group's committed cursor.
+    /// Opens or reopens a partition at the group's committed cursor.
     fn open_at_cursor(&mut self, id: PartitionId) {
         let (group, log_time) = {
             let state = self.replica.state();
@@ -262,10 +262,10 @@ impl Task {
         self.input(Input::Open { partition, dispatch, cursor, failed });
     }
 
-    /// Goes on where a seek has sent the group on a partition. What was given out of it before, and said of that since, is void:
-    /// none of the core's effects may wait.
-    fn begin_anew(&mut self, partition: u32) {
-        // Of two deliveries of an event, that with the greater number is the later one.
+    /// Restarts a partition's dispatch at its cursor after a seek. Earlier deliveries and their uncommitted results
+    /// become void, so no dispatcher effect may be pending.
+    fn begin_anew/*=>restart_partition*/(&mut self, partition: u32) {
+        // Dispatch numbers increase, so the later of two deliveries of an event has the higher number.
         self.number = self.replica.dispatchers.number();
         self.round.forget(partition);
         self.flow.settled(partition, &[(0, u64::MAX)]);
@@ -276,20 +276,20 @@ impl Task {
         self.load_redrives(partition, 0..self.next_redrive);
     }
 
-    /// Takes over the group's settings, if they have changed. A filter is for what is not looked at yet. False if all is to be
-    /// dispatched anew: what was looked at while no event waited for another is in no lane.
+    /// Applies the group's current settings. A new filter affects only events that were not yet read. Returns false if
+    /// key ordering was switched on: the events read so far are in no per-key queue, so the dispatch must restart.
     fn configure(&mut self) -> bool {
         let (config, filter) = config_of(&self.replica, self.topic, self.group);
         self.filter = filter;
-        let goes_on = self.config.keyed || !config.keyed;
-        if config != self.config && goes_on {
+        let can_continue = self.config.keyed || !config.keyed;
+        if config != self.config && can_continue {
             self.config = config;
             self.input(Input::Configure(config));
         }
-        goes_on
+        can_continue
     }
 
-    /// Goes on where the partitions begin now: what was before is gone.
+    /// Passes each partition's start offset to the dispatcher, so that it drops events deleted by retention.
     fn trim(&mut self) {
         let starts: Vec<_> = {
             let state = self.replica.state();
@@ -301,7 +301,7 @@ impl Task {
         }
     }
 
-    /// Proposes with the next round what is given up, while the shard's outbox has room.
+    /// Adds the pending dead letters to the next round, if the shard's outbox has capacity.
     fn park(&mut self) {
         if !self.parked.is_empty() && self.replica.state().shard.outbox().has_capacity(self.group) {
             for (partition, parked) in self.parked.drain(..) {
@@ -316,10 +316,10 @@ impl Task {
 
     fn take(&mut self, message: Message) {
         let input = match message {
-            Message::Join { consumer, credit, room, isolates_suspects, frames } => {
+            Message::Join { consumer, credit, room: byte_credit, isolates_suspects, frames } => {
                 self.consumers.insert(consumer, frames);
                 // The credit comes last, because it starts the deliveries.
-                self.input(Input::Join { consumer, credit: 0, room });
+                self.input(Input::Join { consumer, credit: 0, room: byte_credit });
                 if isolates_suspects {
                     self.input(Input::Isolate { consumer });
                 }
@@ -355,8 +355,9 @@ impl Task {
         self.input(input);
     }
 
-    /// Takes in what is committed, and answers. False if some of the round was refused for good: what the core holds for
-    /// handled or parked is not, so all is dispatched anew from what is committed.
+    /// Applies a finished round to the dispatcher and responds to its acks. Returns false if part of the round was
+    /// rejected permanently. The dispatcher's state is then ahead of the shard's, so the dispatch must restart from the
+    /// committed state.
     fn committed(&mut self, mut ended: Ended) -> bool {
         self.redelivering.clear();
         for (partition, part) in std::mem::take(&mut ended.committed) {
@@ -378,17 +379,17 @@ impl Task {
         refused.is_none()
     }
 
-    /// How many events beside these wait to be given out once more, or are about to.
-    fn waiting_again(&self, partition: u32, ranges: &[(u64, u64)]) -> u64 {
-        let under_way = self.redelivering.get(&partition).copied().unwrap_or(0);
+    /// Counts the events outside `ranges` that await redelivery, plus those in the round in flight.
+    fn waiting_again/*=>pending_redeliveries*/(&self, partition: u32, ranges: &[(u64, u64)]) -> u64 {
+        let in_flight = self.redelivering.get(&partition).copied().unwrap_or(0);
         let state = self.replica.state();
         let id = PartitionId { topic: self.topic, index: partition };
         let Some(group) = state.shard.partition(id).and_then(|partition| partition.group(self.group)) else { return 0 };
-        let those: u64 = ranges.iter().map(|(first, last)| group.again_within(*first, *last)).sum();
-        under_way + group.again_within(0, u64::MAX).saturating_sub(those)
+        let in_ranges: u64 = ranges.iter().map(|(first, last)| group.again_within(*first, *last)).sum();
+        in_flight + group.again_within(0, u64::MAX).saturating_sub(in_ranges)
     }
 
-    /// Notes those of some events that the shard has come to give out once more.
+    /// Queues the events in `ranges` that the shard's state has marked for redelivery.
     fn redeliver(&mut self, partition: u32, ranges: &[(u64, u64)]) {
         let state = self.replica.state();
         let id = PartitionId { topic: self.topic, index: partition };
@@ -401,7 +402,7 @@ impl Task {
         }
     }
 
-    /// Does what the core says until it wants nothing that is there.
+    /// Executes the dispatcher's effects and feeds it events, until it needs nothing that is available.
     async fn work(&mut self) -> io::Result<()> {
         loop {
             while let Some((partition, offset, failures)) = self.redelivered.pop_front() {
@@ -431,7 +432,7 @@ impl Task {
                     Effect::Ack { token, propose, refused } => {
                         let refused = refused.into_iter().map(refusal_of).collect();
                         let (consumer, result, reply) =
-                            self.replies.remove(&token).expect("the core answers each ack once");
+                            self.replies.remove(&token).expect("the dispatcher responds to each ack once");
                         let timed = self.flow.acked(consumer, &propose);
                         timed.iter().for_each(|timed| self.replica.shared.metrics.timed(timed));
                         self.note_result(&propose, &result);
@@ -464,14 +465,14 @@ impl Task {
         }
     }
 
-    /// Proposes acks that nobody waits for.
+    /// Proposes acks that need no response.
     fn pass(&mut self, propose: Vec<ProposedRange>) {
         self.round.add(propose, Vec::new(), oneshot::channel().0);
     }
 
-    /// Keeps what was said with an ack for those events whose publishers wait. A handler's result may be over the limit, since it
-    /// is a reply, too: then they are told how long it was.
-    fn note_result(&mut self, acked: &[ProposedRange], result: &Bytes) {
+    /// Attaches an ack's result to the events whose publishers are waiting. A handler's result may exceed the limit,
+    /// because it also serves as a reply. The publishers then receive only its length.
+    fn note_result/*=>record_result*/(&mut self, acked: &[ProposedRange], result: &Bytes) {
         if result.is_empty() {
             return;
         }
@@ -479,19 +480,19 @@ impl Task {
         for range in acked {
             let id = PartitionId { topic: self.topic, index: range.partition };
             for offset in state.shard.awaited().within(id, range.first, range.last) {
-                let mut said = WorkResult { offset, ..WorkResult::default() };
+                let mut work_result = WorkResult { offset, ..WorkResult::default() };
                 if result.len() <= RESULT_BYTES_MAX {
-                    said.result = result.clone();
+                    work_result.result = result.clone();
                 } else {
-                    said.left_out_bytes = result.len() as u64;
+                    work_result.left_out_bytes = result.len() as u64;
                     self.replica.shared.metrics.results_left_out.inc();
                 }
-                self.round.result(range.partition, said);
+                self.round.result(range.partition, work_result);
             }
         }
     }
 
-    /// Gives the core the events that it wants, as far as they are committed.
+    /// Passes the dispatcher the committed events that it has requested.
     async fn feed(&mut self) -> io::Result<()> {
         let wants: Vec<_> = self.wants.iter().map(|(partition, from)| (*partition, *from)).collect();
         for (partition, from) in wants {
@@ -499,7 +500,7 @@ impl Task {
                 continue;
             }
             let (base, events) = self.events.outlines(partition, from, self.filter.as_ref()).await?;
-            // The core says itself from where it wants more.
+            // The dispatcher emits `WantMore` again when it needs more.
             if !events.is_empty() {
                 self.wants.remove(&partition);
                 self.input(Input::Events { partition, base, events });
@@ -514,13 +515,13 @@ impl Task {
         self.replica.shared.metrics.deliveries.inc_by(deliveries.len() as u64);
         let log_time = self.replica.state().shard.log_time();
         let log_time = self.replica.log_time(log_time);
-        let mut given = Vec::with_capacity(deliveries.len());
+        let mut timings = Vec::with_capacity(deliveries.len());
         for delivery in deliveries {
             let Some(event) = self.event(delivery.partition, delivery.offset).await? else {
                 self.input(Input::Missing { partition: delivery.partition, offset: delivery.offset });
                 continue;
             };
-            given.push(Given::of(&delivery, &event, log_time));
+            timings.push(Given::of(&delivery, &event, log_time));
             let event = event.bytes;
             if bytes + event.len() > FRAME_BYTES_MAX && !frame.deliveries.is_empty() {
                 self.send(consumer, std::mem::take(&mut frame));
@@ -537,7 +538,7 @@ impl Task {
                 suspect: self.core.is_suspect(delivery.partition, delivery.offset),
             });
         }
-        self.flow.given(&given);
+        self.flow.given(&timings);
         if !frame.deliveries.is_empty() {
             self.send(consumer, frame);
         }
@@ -563,11 +564,11 @@ fn config_of(replica: &ShardReplica, topic: TopicId, group: GroupId) -> (Config,
     let state = replica.state();
     let mut of_topic = state.shard.partitions_of(topic);
     let Some(group) = of_topic.find_map(|(_, partition)| partition.group(group)) else { return Default::default() };
-    // The registry takes no filter that cannot be read.
+    // The registry rejects invalid filters, so parsing cannot fail.
     (Config::of(&group.settings), Filter::of(&group.settings).unwrap_or_default())
 }
 
-/// What had failed before this epoch, in this process's time.
+/// Converts a committed failure record, whose due time is a log time, to local time.
 fn failures(failed: Failed, log_time: Millis) -> Failures {
     let wait = Duration::from_millis(u64::try_from(failed.due.0.saturating_sub(log_time.0)).unwrap_or(0));
     Failures { count: failed.failures, due: Instant::now().into_std() + wait.min(NACK_DELAY_MAX) }

@@ -33,11 +33,12 @@ use weft_proto::v1::{self, AckAnswer, AckRefusal, DeliveryFrame, EpochFrame, Err
 use self::flow::Flow;
 use super::replica::ShardReplica;
 
-/// What a delivery takes of its consumer's room beside the bytes of its event.
+/// The bytes that each delivery counts against its consumer's byte credit, in addition to its event.
 const DELIVERY_BYTES: u32 = 64;
-/// Acks of one consumer that wait for their commit; more are read when those are answered.
+/// The maximum number of one consumer's acks that await their commit. Its stream is not read while the limit is
+/// reached.
 const ACKS_WAITING_MAX: usize = 1024;
-/// Inputs of all consumers that wait for the group's task.
+/// The capacity of a group task's input channel, which all its consumers share.
 const INPUTS_WAITING_MAX: usize = 1024;
 /// How long a join waits for a group that the registry has and the shard does not have yet.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,15 +50,15 @@ pub(super) struct Dispatchers {
     running: Mutex<BTreeMap<(TopicId, GroupId), Handle>>,
     members: Mutex<BTreeMap<(TopicId, GroupId, ConsumerId), GroupMember>>,
     consumers: AtomicU64,
-    /// How often a group was dispatched anew so far: a term has one leader in one life of its process, so that tells apart what an
-    /// epoch gives out.
+    /// The last dispatch number. A process leads an epoch at most once, so (epoch, dispatch number) identifies a
+    /// dispatch uniquely.
     begun: AtomicU32,
     /// Held while dead-letter copies are proposed.
     redriving: tokio::sync::Mutex<()>,
 }
 
 impl Dispatchers {
-    /// What was measured of a group on a partition, while it has consumers here.
+    /// Returns a group's flow measurements on a partition, if its dispatch task is running.
     pub(super) fn flow(&self, partition: PartitionId, group: GroupId) -> Option<FlowCounts> {
         let running = self.running.lock();
         let handle = running.get(&(partition.topic, group)).filter(|handle| !handle.inputs.is_closed())?;
@@ -74,8 +75,8 @@ impl Dispatchers {
         self.members.lock()
     }
 
-    /// The number of a dispatch that begins now.
-    fn number(&self) -> u32 {
+    /// Allocates the number for a new dispatch.
+    fn number/*=>next_dispatch_number*/(&self) -> u32 {
         self.begun.fetch_add(1, Ordering::Relaxed) + 1
     }
 }
@@ -87,12 +88,12 @@ struct Handle {
     flow: Flow,
 }
 
-/// From a consumer's stream to its group's task.
+/// An input to a group's dispatch task.
 enum Message {
     Join {
         consumer: ConsumerId,
         credit: u64,
-        room: i64,
+        room/*=>byte_credit*/: i64,
         isolates_suspects: bool,
         frames: mpsc::UnboundedSender<DeliveryFrame>,
     },
@@ -109,14 +110,14 @@ enum Message {
         consumer: ConsumerId,
         events: u64,
     },
-    Room {
+    Room/*=>ByteCredit*/ {
         consumer: ConsumerId,
         bytes: u64,
     },
     Ack {
         consumer: ConsumerId,
         ranges: Vec<OffsetRange>,
-        /// What is said of them, for publishers that wait.
+        /// The consumer's result for these events, for publishers that wait with HANDLED.
         result: Bytes,
         reply: oneshot::Sender<Vec<AckRefusal>>,
     },
@@ -129,19 +130,19 @@ enum Message {
         consumer: ConsumerId,
         ranges: Vec<OffsetRange>,
     },
-    /// Of no consumer: these events count as handled.
+    /// Marks events as processed, on behalf of an operator rather than a consumer.
     Skip {
         partition: u32,
         ranges: Vec<(u64, u64)>,
         reply: oneshot::Sender<Vec<AckRefusal>>,
     },
-    /// And these are given out once more.
+    /// Redelivers events that were already processed.
     Redeliver {
         partition: u32,
         ranges: Vec<(u64, u64)>,
         reply: oneshot::Sender<Vec<AckRefusal>>,
     },
-    /// The group goes on there.
+    /// Moves the group's cursor to `offset`.
     Seek {
         partition: u32,
         offset: u64,
@@ -149,17 +150,19 @@ enum Message {
     },
 }
 
-/// A consumer's place in its group. Dropped, in whatever way its stream ends, it gives back what is in flight there.
+/// A consumer's membership in its group. Dropping it, however the stream ends, releases the consumer's in-flight
+/// events.
 struct Membership {
     replica: Arc<ShardReplica>,
-    /// Under which it is listed.
-    listed: (TopicId, GroupId, ConsumerId),
+    /// The consumer's key in `Dispatchers::members`.
+    listed/*=>member_key*/: (TopicId, GroupId, ConsumerId),
     inputs: mpsc::Sender<Message>,
     left: bool,
 }
 
 impl Membership {
-    /// Passes a request on; the acks before a leave come before it. False if the group's task has let go.
+    /// Forwards a request to the group's task, in order, so that acks precede a later leave. Returns false if the task
+    /// has ended.
     async fn send(&mut self, message: Message) -> bool {
         self.left |= matches!(message, Message::Leave { .. });
         self.inputs.send(message).await.is_ok()
@@ -173,7 +176,7 @@ impl Drop for Membership {
             return;
         }
         let leave = Message::Leave { consumer: self.listed.2, lost: true };
-        // A task that has ended has forgotten the consumer already.
+        // If the channel is closed, the task has ended and holds no state for this consumer.
         if let Err(mpsc::error::TrySendError::Full(leave)) = self.inputs.try_send(leave) {
             let inputs = self.inputs.clone();
             self.replica.shared.tasks.spawn("leave a group", async move { drop(inputs.send(leave).await) });
@@ -181,12 +184,12 @@ impl Drop for Membership {
     }
 }
 
-/// Returns the bytes that a delivery of this size counts against its consumer's allowance.
-pub fn room_of(event_bytes: u32) -> u32 {
+/// Returns the bytes that a delivery of this size counts against its consumer's byte credit.
+pub fn room_of/*=>delivery_cost*/(event_bytes: u32) -> u32 {
     event_bytes.saturating_add(DELIVERY_BYTES)
 }
 
-/// Serves a consumer of a group. `Ok` when the consumer is gone; `Err` is why this side ends it.
+/// Serves a consumer of a group. Returns `Ok` if the consumer disconnects, or the reason why this side ends the stream.
 pub(super) async fn serve(
     replica: Arc<ShardReplica>,
     from: NodeId,
@@ -199,18 +202,18 @@ pub(super) async fn serve(
     let group = GroupId(open.group);
     let epoch = await_group(&replica, &open, topic, group).await?;
     let consumer = ConsumerId(replica.dispatchers.consumers.fetch_add(1, Ordering::Relaxed));
-    // The consumer's room bounds what waits here.
+    // The consumer's byte credit bounds this channel.
     let (frames_in, mut frames) = mpsc::unbounded_channel();
     let credit = open.credit;
-    let room = open.room.unwrap_or(i64::MAX);
-    let join = Message::Join { consumer, credit, room, isolates_suspects: open.isolates_suspects, frames: frames_in };
+    let byte_credit = open.room.unwrap_or(i64::MAX);
+    let join = Message::Join { consumer, credit, room: byte_credit, isolates_suspects: open.isolates_suspects, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
-    let listed = (topic, group, consumer);
-    let mut membership = Membership { replica: replica.clone(), listed, inputs, left: false };
+    let member_key = (topic, group, consumer);
+    let mut membership = Membership { replica: replica.clone(), listed: member_key, inputs, left: false };
     let principal = caller.principal.to_string();
     let address = open.address;
     let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, ..GroupMember::default() };
-    replica.dispatchers.lock_members().insert(listed, member);
+    replica.dispatchers.lock_members().insert(member_key, member);
     for partition in &open.partitions {
         let frame = EpochFrame { partition: *partition, epoch: epoch.0 };
         if !send(responses, deliver_response::Frame::Epoch(frame)).await {
@@ -279,7 +282,7 @@ async fn await_group(
     }
 }
 
-/// Joins the group's task of this epoch, which is started if it does not run.
+/// Sends `join` to the group's task for this epoch, starting the task if necessary.
 async fn join_group(
     replica: &Arc<ShardReplica>,
     topic: TopicId,
@@ -288,7 +291,7 @@ async fn join_group(
     join: Message,
 ) -> Result<mpsc::Sender<Message>, Error> {
     let mut join = join;
-    // A task that ends at this moment is replaced by the second try.
+    // If the task is just ending, the next attempt starts a new one.
     for _ in 0..3 {
         let handle = handle(replica, topic, group, epoch);
         match handle.inputs.send(join).await {
@@ -320,7 +323,7 @@ fn handle(replica: &Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Ep
     handle
 }
 
-/// Settles events of a group without a consumer; returns how many that has changed.
+/// Settles a group's events without a consumer. Returns the number of events changed, or the new offset for a seek.
 pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle: Settle) -> Result<u64, Error> {
     let group = GroupId(settle.group);
     let open = DeliverOpen { partitions: vec![id.index], ..DeliverOpen::default() };
@@ -333,7 +336,7 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
     }
     let mut ranges = Vec::new();
     let mut count = 0;
-    let mut asked = 0u64;
+    let mut requested = 0u64;
     let skips = settle.settlement() == Settlement::Skip;
     {
         let state = replica.state();
@@ -353,13 +356,13 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
             let first = range.first;
             let last = range.last.min(end - 1);
             let open = known.open_within(first, last);
-            asked = asked.saturating_add(last - first + 1);
+            requested = requested.saturating_add(last - first + 1);
             count += if skips { open } else { last - first + 1 - open };
             ranges.push((first, last));
         }
     }
-    if !skips && asked > REDELIVERED_MAX as u64 {
-        let message = format!("cannot redeliver {asked} events; at most {REDELIVERED_MAX} may wait for redelivery");
+    if !skips && requested > REDELIVERED_MAX as u64 {
+        let message = format!("cannot redeliver {requested} events; at most {REDELIVERED_MAX} may wait for redelivery");
         return Err(over(ErrorCode::Overloaded, "redelivered_max", REDELIVERED_MAX as u64, message));
     }
     if !skips {
@@ -378,17 +381,18 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
     refused.into_iter().find_map(|refusal| refusal.error).map_or(Ok(count), Err)
 }
 
-/// Why the task of the group has let go of a consumer.
-fn cut_off(replica: &ShardReplica) -> Error {
+/// Returns the error for a consumer whose group task has ended.
+fn cut_off/*=>dispatch_ended*/(replica: &ShardReplica) -> Error {
     replica.acting().err().unwrap_or_else(|| rejections::elsewhere(None))
 }
 
-fn cut(mut reason: String) -> String {
+fn cut/*=>truncate_reason*/(mut reason: String) -> String {
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     reason
 }
 
-/// What a request is to the group's task. An ack's answer is added to `acks`.
+/// Converts a consumer's request into a message for the group's task. For an ack that needs a response, adds its future
+/// to `acks`.
 fn message(
     consumer: ConsumerId,
     request: DeliverRequest,
@@ -425,8 +429,8 @@ fn message(
     })
 }
 
-/// The ack was not committed before its owner went, or had the group's events dispatched anew.
-fn lost() -> AckRefusal {
+/// The error for an ack that was not confirmed before the leader changed or the group's dispatch restarted.
+fn lost/*=>ack_outcome_unknown*/() -> AckRefusal {
     let message = "the shard leader changed or the group's dispatch restarted before the ack was confirmed; the events may be redelivered";
     let error = error(ErrorCode::OutcomeUnknown, message);
     AckRefusal { range: None, error: Some(error) }

@@ -25,7 +25,7 @@ pub(super) async fn add(replica: &ShardReplica, epoch: Epoch, settle: Settle) ->
     propose(replica, command, epoch).await.map(|()| count)
 }
 
-/// Returns the copy that is delivered under an offset, unless it is no longer pending.
+/// Returns the copy that is delivered under an offset, if it is still pending.
 pub(super) fn event(replica: &ShardReplica, id: PartitionId, group: GroupId, offset: u64) -> Option<Known> {
     let state = replica.state();
     let Redrive { event, .. } = state.shard.redrives().get(id, group, offset)?;

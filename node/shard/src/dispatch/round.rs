@@ -14,35 +14,35 @@ use weft_proto::v1::{AckRefusal, Error, ErrorCode};
 use super::super::queue::{Ack, Work};
 use super::super::replica::ShardReplica;
 
-/// Between two tries of an ack that has no outcome while the epoch goes on.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// The delay before an ack command without an outcome is retried within the same epoch.
+const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_millis(50);
 
-/// What is proposed together.
+/// A group's delivery results that are proposed together.
 #[derive(Default)]
 pub(super) struct Round {
     parts: BTreeMap<u32, Part>,
     replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
 }
 
-/// What a round has for one partition.
+/// A round's results for one partition.
 #[derive(Default)]
-pub(super) struct Part {
-    /// Handled.
+pub(super) struct Part/*=>PartitionResults*/ {
+    /// The acked offset ranges.
     pub(super) ranges: Vec<(u64, u64)>,
-    /// Handled before, and to be given out once more.
+    /// Ranges that were acked earlier and must be redelivered.
     pub(super) redeliver: Vec<(u64, u64)>,
-    /// Once per event: the last failure says it all.
+    /// The latest failure of each event, which supersedes earlier ones.
     failed: BTreeMap<u64, FailedEvent>,
     parked: Vec<ParkedEvent>,
     expired: Vec<(u64, u64)>,
     results: Vec<WorkResult>,
-    /// Where the group goes on, whatever it has handled.
+    /// The offset to move the cursor to, regardless of earlier acks.
     pub(super) seek: Option<u64>,
 }
 
-/// What became of a round.
-pub(super) struct Ended {
-    /// Per partition, what is committed.
+/// The outcome of a round.
+pub(super) struct Ended/*=>RoundOutcome*/ {
+    /// The committed results, by partition.
     pub(super) committed: BTreeMap<u32, Part>,
     replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
     failed: Option<Error>,
@@ -61,13 +61,13 @@ impl Round {
         reply: oneshot::Sender<Vec<AckRefusal>>,
     ) {
         if propose.is_empty() {
-            // A consumer that has gone does not want to know.
+            // The consumer may have disconnected.
             let _ = reply.send(refused);
             return;
         }
         for ProposedRange { partition, first, last } in propose {
             let part = self.part(partition);
-            // How often they had failed is of no interest any more.
+            // An ack supersedes the event's failure record.
             while let Some((offset, _)) = part.failed.range(first..=last).next() {
                 let offset = *offset;
                 part.failed.remove(&offset);
@@ -77,13 +77,13 @@ impl Round {
         self.replies.push((reply, refused));
     }
 
-    /// Events that are to be given out once more, by partition.
+    /// Counts this round's redeliveries, by partition.
     pub(super) fn redelivering(&self) -> BTreeMap<u32, u64> {
         self.parts.iter().map(|(partition, part)| (*partition, events(&part.redeliver))).collect()
     }
 
-    /// Adds events that are to be given out once more; `waiting` more wait for that. Too many together are refused here: the
-    /// dispatcher takes no more, and a command that has too many is refused as a whole, with the acks of the round.
+    /// Adds events to redeliver. `waiting` is the number that already await redelivery. A request over the limit is
+    /// rejected here, because the shard would reject the whole command, including the round's acks.
     pub(super) fn redeliver(
         &mut self,
         partition: u32,
@@ -101,13 +101,13 @@ impl Round {
         self.replies.push((reply, Vec::new()));
     }
 
-    /// Has the group go on at an offset. The last one counts.
+    /// Adds a seek. The last one in a round wins.
     pub(super) fn seek(&mut self, partition: u32, offset: u64, reply: oneshot::Sender<Vec<AckRefusal>>) {
         self.part(partition).seek = Some(offset);
         self.replies.push((reply, Vec::new()));
     }
 
-    /// The group has gone on elsewhere: what is to be said of its events here is void, but not where it is to go next.
+    /// Discards a partition's results after a seek has voided them. A further pending seek is kept.
     pub(super) fn forget(&mut self, partition: u32) {
         if let Some(part) = self.parts.get_mut(&partition) {
             *part = Part { seek: part.seek, ..Part::default() };
@@ -120,19 +120,19 @@ impl Round {
         self.part(partition).failed.insert(offset, FailedEvent { offset, failures: failures.count, wait_ms });
     }
 
-    /// Adds what was said with the ack of an event.
-    pub(super) fn result(&mut self, partition: u32, said: WorkResult) {
-        self.part(partition).results.push(said);
+    /// Adds the result that a consumer returned with an ack.
+    pub(super) fn result(&mut self, partition: u32, result: WorkResult) {
+        self.part(partition).results.push(result);
     }
 
-    /// Adds an event that is given up.
+    /// Adds an event to dead-letter.
     pub(super) fn park(&mut self, partition: u32, parked: ParkedEvent) {
         let part = self.part(partition);
         part.failed.remove(&parked.offset);
         part.parked.push(parked);
     }
 
-    /// Adds an event that is skipped.
+    /// Adds an event whose TTL has expired.
     pub(super) fn expire(&mut self, partition: u32, offset: u64) {
         add(&mut self.part(partition).expired, offset, offset);
     }
@@ -161,7 +161,7 @@ impl Round {
                     results: std::mem::take(&mut part.results),
                     seek: part.seek,
                 };
-                // Parked and expired events count as handled from the commit on.
+                // Once committed, dead-lettered and expired events count as acked.
                 let expired = std::mem::take(&mut part.expired);
                 expired.into_iter().for_each(|(first, last)| add(&mut part.ranges, first, last));
                 command.parked.iter().for_each(|parked| add(&mut part.ranges, parked.offset, parked.offset));
@@ -187,7 +187,7 @@ fn proto(ranges: &[(u64, u64)]) -> Vec<Range> {
     ranges.iter().map(|(first, last)| Range { first: *first, last: *last }).collect()
 }
 
-/// Joins a range with the last one where they touch: consumers ack in order more often than not.
+/// Appends a range, merging it with the last one if they are adjacent. Consumers usually ack in order.
 fn add(ranges: &mut Vec<(u64, u64)>, first: u64, last: u64) {
     match ranges.last_mut() {
         Some(before) if before.1.checked_add(1) == Some(first) => before.1 = last,
@@ -199,8 +199,8 @@ fn add(ranges: &mut Vec<(u64, u64)>, first: u64, last: u64) {
 pub(super) async fn propose(replica: &ShardReplica, command: AckCommand, epoch: Epoch) -> Result<(), Error> {
     loop {
         let (reply, outcome) = oneshot::channel();
-        // Held while it waits for room: dropped, it would give its place up.
-        let _place = replica.queue.enter(Work::Ack(Ack { command: command.clone(), reply, permit: None }));
+        // Dropping the slot would remove the command from the queue.
+        let _slot = replica.queue.enter(Work::Ack(Ack { command: command.clone(), reply, permit: None }));
         let error = match outcome.await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
@@ -215,7 +215,7 @@ pub(super) async fn propose(replica: &ShardReplica, command: AckCommand, epoch: 
 }
 
 impl Ended {
-    /// Why some of it is not committed, and never will be.
+    /// The reason why part of the round was not confirmed as committed, if any.
     pub(super) fn refused(&self) -> Option<String> {
         self.failed.as_ref().map(|error| error.message.clone())
     }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seek_voids_what_is_said_of_its_partition_alone() {
+    fn seek_voids_only_its_own_partition() {
         let mut round = Round::default();
         let reply = || oneshot::channel().0;
         round.add([0, 1].map(|partition| ProposedRange { partition, first: 3, last: 5 }).into(), Vec::new(), reply());
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_not_proposed_with_what_the_event_has_come_to_since() {
+    fn ack_or_park_supersedes_failure() {
         let mut round = Round::default();
         let now = tokio::time::Instant::now().into_std();
         (0..5).for_each(|offset| round.failed(0, offset, Failures { count: 1, due: now }, now));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn redeliveries_that_are_too_many_together_leave_the_round_whole() {
+    fn rejects_excess_redeliveries_without_failing_round() {
         let mut round = Round::default();
         let (reply, mut first) = oneshot::channel();
         round.redeliver(0, vec![(0, 5_999)], 0, reply);
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(round.parts[&0].redeliver, vec![(0, 5_999)]);
         let (reply, mut third) = oneshot::channel();
         round.redeliver(0, vec![(6_000, 6_999)], 3_001, reply);
-        assert!(third.try_recv().is_ok(), "3,001 of earlier rounds wait still");
+        assert!(third.try_recv().is_ok(), "3,001 from earlier rounds are still pending");
         let (reply, mut fourth) = oneshot::channel();
         round.redeliver(0, vec![(6_000, 6_999)], 3_000, reply);
         assert!(fourth.try_recv().is_err());

@@ -11,7 +11,7 @@ use weft_proto::v1::Error;
 use super::super::replica::ShardReplica;
 use super::{Message, join_group, lost};
 
-/// Has a group go on where `settle` says, or at what is held next to it; returns the offset.
+/// Moves a group to the offset or time in `settle`, clamped to the retained range. Returns the new offset.
 pub(super) async fn seek(
     replica: &Arc<ShardReplica>,
     id: PartitionId,

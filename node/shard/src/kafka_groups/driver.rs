@@ -36,7 +36,7 @@ pub(super) struct QueuedRequest {
     pub(super) reservation: (OwnedSemaphorePermit, GaugeGuard),
 }
 
-/// Coordinates the shard's groups until this node no longer leads in `epoch`. All unanswered requests then fail at once.
+/// Coordinates the shard's groups until this node stops leading in `epoch`. All unanswered requests then fail at once.
 pub(super) async fn run(replica: Arc<ShardReplica>, epoch: Epoch, mut queue: mpsc::UnboundedReceiver<QueuedRequest>) {
     let Some(mut leadership) = replica.leaderships() else { return };
     let deposed = async { drop(leadership.wait_for(|now| !now.acting || now.epoch != epoch).await) };

@@ -22,7 +22,7 @@ use super::ShardManager;
 use super::replica::ShardReplica;
 use table::RetainedEvents;
 
-/// How long a lookup waits for its index before the forwarder has to ask again.
+/// How long a lookup waits for its index before the forwarder has to retry.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The offsets of a partition in the applied state.

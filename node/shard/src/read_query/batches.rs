@@ -27,15 +27,15 @@ impl ShardManager {
 
         // A deposed leader can have a stale end offset, and a client discards a position that is out of range. Offsets within the
         // range need no confirmation, because applied events are committed.
-        let mut doubtful = Vec::new();
+        let mut out_of_range = Vec::new();
         for (partition, query) in partitions.iter().zip(&query.partitions) {
             if let Ok(partition) = partition
                 && partition.bounds().is_ok_and(|bounds| !bounds.contains(query.offset))
             {
-                doubtful.push(partition);
+                out_of_range.push(partition);
             }
         }
-        let confirmed = confirm_shards(doubtful).await;
+        let confirmed = confirm_shards(out_of_range).await;
 
         let mut space = ResponseSpace { bytes: query.bytes_max.min(READ_BYTES_MAX), is_empty: true };
         let mut results = Vec::with_capacity(partitions.len());

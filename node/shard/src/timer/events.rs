@@ -14,33 +14,33 @@ use weft_proto::internal::v1::Fire;
 use super::super::replica::ShardReplica;
 use super::{EVENTS_PER_TURN, TURN_BYTES_MAX};
 
-/// Events are read so long before they are due.
+/// Events are prefetched this long before they are due.
 const AHEAD_MS: i64 = 100;
-/// Bytes that are read before their time, of each shard; the last event may exceed it.
+/// The maximum prefetched bytes per shard. The last read may exceed it.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
-/// Read at once where several events that are wanted lie next to each other.
+/// The size of a read when several wanted events are close together.
 const READ_BYTES_MAX: usize = 64 << 10;
-/// Tickets apart, at which one read for both costs less than two.
+/// Tickets within this distance are cheaper to fetch with one read than with two.
 const NEAR: u64 = 16;
 
-/// Events that are due soon, read before their time: when that has come, nobody waits for a disk.
+/// Prefetches events that are due soon, so that publishing them does not wait for the disk.
 #[derive(Default)]
-pub(super) struct Ahead {
-    kept: BTreeMap<u64, Kept>,
-    /// Those that are being committed: they still wait in the shard's state.
+pub(super) struct Ahead/*=>Prefetcher*/ {
+    kept/*=>prefetched*/: BTreeMap<u64, Kept>,
+    /// The tickets that are being committed. The shard's state still lists them as waiting.
     taken: BTreeSet<u64>,
 }
 
-/// An event as it lies in its bucket.
-struct Kept {
+/// An event as stored in its delay log.
+struct Kept/*=>DelayedEvent*/ {
     envelope: Envelope,
     record: Bytes,
     time_ms: i64,
 }
 
 impl Ahead {
-    /// Reads what is due soon, for as long as it is polled. Dropped at any time, it forgets nothing.
-    pub(super) async fn keep_up(&mut self, replica: &ShardReplica) -> Infallible {
+    /// Prefetches events for as long as it is polled. Cancel-safe.
+    pub(super) async fn keep_up/*=>prefetch*/(&mut self, replica: &ShardReplica) -> Infallible {
         loop {
             match self.fill(replica).await {
                 Some(wait) => tokio::time::sleep(wait).await,
@@ -49,7 +49,8 @@ impl Ahead {
         }
     }
 
-    /// Reads what is due soon and was not read; returns when to look again. `None`: when something changes.
+    /// Reads the events that are due soon and not yet prefetched. Returns the time until the next call, or `None` to
+    /// wait for a change.
     async fn fill(&mut self, replica: &ShardReplica) -> Option<Duration> {
         let (now, soon, next) = {
             let state = replica.state();
@@ -61,25 +62,25 @@ impl Ahead {
         };
         let tickets = soon.iter().map(|due| due.ticket).filter(|ticket| !self.taken.contains(ticket));
         let wanted: BTreeSet<u64> = tickets.collect();
-        // The others were cancelled.
+        // Drop prefetched events that were cancelled.
         self.kept.retain(|ticket, _| wanted.contains(ticket));
         for due in soon.iter().filter(|due| wanted.contains(&due.ticket)) {
             if self.kept.contains_key(&due.ticket) {
                 continue;
             }
-            let bytes: usize = self.kept.values().map(|kept| kept.record.len()).sum();
+            let bytes: usize = self.kept.values().map(|event| event.record.len()).sum();
             if bytes >= AHEAD_BYTES_MAX {
                 return None;
             }
-            // Why it cannot be read is said when it is due.
+            // A read error is reported when the event becomes due.
             read(replica, due, &wanted, &mut self.kept).await.ok()?;
         }
-        // Several are read at a time.
+        // Wait at least half of `AHEAD_MS`, so that several events are read at a time.
         let wait = (next?.0 - now.0 - AHEAD_MS / 2).max(AHEAD_MS / 2);
         Some(Duration::from_millis(wait.unsigned_abs()))
     }
 
-    /// Packs events that are due, as many as fit a turn, for their partitions, each in the order of their times.
+    /// Packs due events into batches for their partitions, in due order, up to `TURN_BYTES_MAX`.
     pub(super) async fn fires(&mut self, replica: &ShardReplica, due: &[Due]) -> io::Result<Vec<Fire>> {
         self.taken.clear();
         let wanted: BTreeSet<u64> = due.iter().map(|due| due.ticket).collect();
@@ -112,12 +113,12 @@ impl Ahead {
     }
 }
 
-/// Reads an event, and those behind it that are wanted, too.
+/// Reads a due event into `prefetched`, together with nearby later events that are in `wanted`.
 async fn read(
     replica: &ShardReplica,
     due: &Due,
     wanted: &BTreeSet<u64>,
-    kept: &mut BTreeMap<u64, Kept>,
+    prefetched: &mut BTreeMap<u64, Kept>,
 ) -> io::Result<()> {
     let near = wanted.range(due.ticket + 1..=due.ticket + NEAR).next().is_some();
     let bytes_max = if near { READ_BYTES_MAX } else { 1 };
@@ -128,9 +129,9 @@ async fn read(
             let ticket = header.base_offset + u64::from(index);
             if wanted.contains(&ticket) {
                 let time_ms = header.min_time_ms.saturating_add(i64::from(envelope.time_delta_ms));
-                // A copy: the record is a part of all that was read.
+                // Copy the record, so that it does not keep the whole read buffer in memory.
                 let record = Bytes::copy_from_slice(&record);
-                kept.insert(ticket, Kept { envelope, record, time_ms });
+                prefetched.insert(ticket, Kept { envelope, record, time_ms });
             }
         }
     }

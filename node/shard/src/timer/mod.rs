@@ -1,7 +1,7 @@
 //! The timer: one task per shard publishes delayed events and schedule ticks while this node leads it.
 //!
-//! It reads and packs; the owner commits, and the shard's state takes each event and each tick once. So whoever comes too late, or
-//! twice, changes nothing.
+//! The timer reads and packs the events, and the owner task commits them. The shard's state accepts each event and each
+//! tick only once, so a late or repeated proposal has no effect.
 
 mod events;
 mod plans;
@@ -22,18 +22,18 @@ use plans::Plans;
 use super::queue::{Timed, Work};
 use super::replica::ShardReplica;
 
-/// Delayed events that are taken up at a time.
+/// The maximum number of delayed events per turn.
 const EVENTS_PER_TURN: usize = 1_000;
-/// The same in bytes; the last one may exceed it. Likewise for ticks.
+/// The maximum bytes of delayed events, and separately of ticks, per turn. The last one may exceed it.
 const TURN_BYTES_MAX: usize = 1 << 20;
-/// After a turn that failed.
+/// The delay after a failed commit.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// After a bucket that could not be read. It is filled again from another replica, or another node leads.
+/// The delay after a delay log could not be read. Meanwhile the replica is rebuilt, or another node takes over.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(1);
-/// The clock may be set meanwhile: it is looked at again after this.
+/// The longest sleep, because the clock may be adjusted meanwhile.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 
-/// Publishes what is due of a shard whenever this node acts for it, until the replica is gone.
+/// Publishes a shard's due events and ticks whenever this node leads it, until the replica stops.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let Some(mut leadership) = replica.leaderships() else { return };
     let mut view = replica.shared.view.clone();
@@ -74,7 +74,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
     }
 }
 
-/// Publishes what is due; returns how long there is nothing more to do. `None`: until something changes.
+/// Publishes due events and ticks. Returns the time until the next turn, or `None` to wait for a change.
 async fn turn(
     replica: &Arc<ShardReplica>,
     registry: &registry::State,
@@ -98,11 +98,11 @@ async fn turn(
     let subject = || format!("delayed events and schedules of shard {}", replica.shard);
     let fires = match ahead.fires(replica, &due).await {
         Ok(fires) => fires,
-        // Cancelled meanwhile, and the bucket dropped with it.
+        // The event was cancelled meanwhile, and its delay log was deleted.
         Err(_) if due.iter().any(|due| !waits(replica, due)) => return Some(Duration::ZERO),
         Err(error) => {
             replica.shared.stalls.failed(&subject(), &format!("cannot read them: {error}"));
-            // Schedules go on.
+            // Schedule ticks are still published.
             if ticks.is_empty() {
                 return Some(UNREADABLE_AFTER);
             }
@@ -112,7 +112,7 @@ async fn turn(
     let events: usize = fires.iter().map(|fire| fire.tickets.len()).sum();
     let count = ticks.len() as u64;
     let metrics = &replica.shared.metrics;
-    // What is due next is read meanwhile.
+    // Prefetch the next due events during the commit.
     let committed = tokio::select! {
         biased;
         committed = commit(replica, TimedCommands { fires, ticks, ..TimedCommands::default() }) => committed,
@@ -134,19 +134,19 @@ async fn turn(
     }
 }
 
-fn waits(replica: &ShardReplica, due: &Due) -> bool {
+fn waits/*=>is_waiting*/(replica: &ShardReplica, due: &Due) -> bool {
     let ticket = replica.state().shard.delayed().ticket(due.partition, due.ticket);
     matches!(ticket, Some(Ticket::Waiting(_)))
 }
 
-/// Has commands committed; what came of them, the shard's state says.
+/// Commits timer commands. Their effects must be read from the shard's state.
 ///
 /// # Errors
 /// `NOT_OWNER`; `OUTCOME_UNKNOWN`.
 pub(super) async fn commit(replica: &ShardReplica, commands: TimedCommands) -> Result<(), Error> {
     replica.acting()?;
     let (reply, outcome) = oneshot::channel();
-    // Held while it waits for room: dropped, it would give its place up.
-    let _place = replica.queue.enter(Work::Timed(Timed { commands, reply, permit: None }));
+    // Dropping the slot would remove the command from the queue.
+    let _slot = replica.queue.enter(Work::Timed(Timed { commands, reply, permit: None }));
     outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }

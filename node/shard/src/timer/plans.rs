@@ -12,22 +12,22 @@ use weft_proto::internal::v1::{ScheduleRecord, Tick};
 
 use super::TURN_BYTES_MAX;
 
-/// When the schedules of a shard fire next: found once for each tick.
+/// Caches the next firing time of each of a shard's schedules, which is computed once per tick.
 #[derive(Default)]
 pub(super) struct Plans {
     all: BTreeMap<ScheduleId, Planned>,
 }
 
-struct Planned {
+struct Planned/*=>SchedulePlan*/ {
     record: Arc<ScheduleRecord>,
-    /// `None` if its times mean nothing to this version.
+    /// `None` if this version cannot parse the schedule.
     plan: Option<Plan>,
     ticks: u64,
     next: Option<Millis>,
 }
 
 impl Plans {
-    /// The ticks that are due, one of each schedule at most, and when the next one is.
+    /// Returns the due ticks, at most one per schedule, and the earliest firing time among the other schedules.
     pub(super) fn ticks(
         &mut self,
         registry: &registry::State,
@@ -70,7 +70,7 @@ impl Planned {
     }
 
     fn next(&mut self, progress: &Progress, now: Millis) -> Option<Millis> {
-        // What has become due may also have been missed: then its policy decides.
+        // Recompute a due time, because the tick may have been missed, in which case the schedule's policy decides.
         if self.ticks != progress.ticks || self.next.is_some_and(|next| next <= now) {
             self.ticks = progress.ticks;
             self.next = self.plan.as_ref().and_then(|plan| plan.next(progress.last, now));
@@ -96,7 +96,7 @@ impl Planned {
     }
 }
 
-/// As people know it.
+/// Returns `namespace/name`, for logs.
 fn name(record: &ScheduleRecord) -> String {
     record.schedule.as_ref().map_or_else(String::new, |schedule| format!("{}/{}", schedule.namespace, schedule.name))
 }
