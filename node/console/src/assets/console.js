@@ -1,17 +1,17 @@
-// Keeps a page up to date. Without this script all is readable, and as old as the last load.
+// Updates a page live. Without this script, pages still work but show the state at load time.
 "use strict";
 
 const main = document.querySelector("main");
 const sign = document.querySelector("#live");
 
-/** Makes `old` what `fresh` is, and leaves alone what is the same: the focus, the selection and what somebody types stay. */
+/** Patches `old` to match `fresh`. Unchanged nodes are kept, which preserves focus, selection and typed input. */
 function morph(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
   for (const { name } of [...old.attributes]) {
-    // Whether a <details> is open is the reader's business.
+    // Keep a <details> element open if the user opened it.
     if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) {
@@ -49,7 +49,7 @@ function formKey(node) {
   return node.nodeName === "FORM" ? node.getAttribute("action") || "get" : "";
 }
 
-/** A tick belongs to the event that it was set at, not to whatever stands there now. */
+/** Inputs match only if their values do, so that a checked box is not carried over to a different event. */
 function isSame(old, fresh) {
   if (old.nodeName !== fresh.nodeName || old.nodeType !== fresh.nodeType) return false;
   return old.nodeName !== "INPUT" || old.getAttribute("value") === fresh.getAttribute("value");
@@ -57,7 +57,7 @@ function isSame(old, fresh) {
 
 let source = null;
 
-function tell(word) {
+function showStatus(word) {
   sign.textContent = word;
   sign.dataset.live = word;
 }
@@ -65,16 +65,16 @@ function tell(word) {
 function follow() {
   if (source || document.hidden || !main.hasAttribute("data-live")) return;
   source = new EventSource(location.href);
-  source.onopen = () => tell("live");
+  source.onopen = () => showStatus("live");
   source.onmessage = (event) => {
     const fresh = main.cloneNode(false);
     fresh.innerHTML = event.data;
     morph(main, fresh);
   };
-  source.onerror = () => tell(source.readyState === EventSource.CLOSED ? "not live" : "waiting");
+  source.onerror = () => showStatus(source.readyState === EventSource.CLOSED ? "not live" : "waiting");
 }
 
-// A page that nobody sees costs the node nothing.
+// Close the stream while the page is hidden, so that it puts no load on the node.
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden) return follow();
   source?.close();
