@@ -30,9 +30,9 @@ use crate::tls::Tls;
 use crate::token::{Channel, Token};
 use crate::topics::Topics;
 
-/// The largest message accepted from a node, bytes: over the largest batch.
+/// Maximum size of a message from a node. It must exceed the largest batch.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Between tries of one request.
+/// The delay between attempts of one request.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Connection settings for a [`Client`]. Created by [`Client::builder`].
@@ -52,7 +52,7 @@ pub struct Builder {
     refused_at_once: bool,
 }
 
-/// Reads a wall clock: milliseconds since 1970.
+/// A wall clock that returns Unix time in milliseconds.
 pub(crate) type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 impl Builder {
@@ -212,21 +212,21 @@ struct Inner {
     link: watch::Receiver<Link>,
     failed: mpsc::Sender<u64>,
     rng: Mutex<SeededRng>,
-    waits: Mutex<Waits>,
+    waits/*=>pending*/: Mutex<Waits>,
     refused_at_once: bool,
     producers: ProducerPool,
 }
 
-/// What is under way and has no answer yet.
+/// The requests in flight, for [`Client::waits_for`].
 #[derive(Default)]
-struct Waits {
+struct Waits/*=>PendingRequests*/ {
     requests: usize,
-    /// Why the last of them that failed is tried again.
-    why: Option<Error>,
+    /// The most recent error that caused a retry.
+    why/*=>last_error*/: Option<Error>,
 }
 
-/// A request that is under way.
-struct Waiting<'a>(&'a Inner);
+/// Counts one request as pending until it is dropped.
+struct Waiting/*=>PendingGuard*/<'a>(&'a Inner);
 
 impl<'a> Waiting<'a> {
     fn new(inner: &'a Inner) -> Waiting<'a> {
@@ -234,7 +234,7 @@ impl<'a> Waiting<'a> {
         Waiting(inner)
     }
 
-    fn again(&self, why: &Error) {
+    fn again/*=>record_retry*/(&self, why: &Error) {
         self.0.waits().why = Some(why.clone());
     }
 }
@@ -250,7 +250,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Inner {
-    fn waits(&self) -> MutexGuard<'_, Waits> {
+    fn waits/*=>pending*/(&self) -> MutexGuard<'_, Waits> {
         self.waits.lock()
     }
 }
@@ -443,7 +443,7 @@ impl Client {
         let waiting = Waiting::new(&self.inner);
         let mut link = self.inner.link.clone();
         let refused = async {
-            // Nothing borrowed of the link is held over a wait.
+            // Clone the error, so that the watch's lock is not held across an await.
             let refusal = |link: &Link| match link {
                 Link::Refused(error) if self.inner.refused_at_once => Some(error.clone()),
                 _ => None,
@@ -488,29 +488,29 @@ impl Client {
         &self.inner.namespace
     }
 
-    /// Runs a request that may be run twice, on another node if need be, until `timeout` is over.
-    pub(crate) async fn rpc<Q, A, F, R>(&self, what: &str, request: Q, call: F) -> Result<A, Error>
+    /// Runs an idempotent request, retrying on any node until the client's timeout.
+    pub(crate) async fn rpc<Q, A, F, R>(&self, operation: &str, request: Q, call: F) -> Result<A, Error>
     where
         Q: Clone,
         F: Fn(Channel, Q) -> R,
         R: Future<Output = Result<tonic::Response<A>, tonic::Status>>,
     {
-        self.run(what, request, call, true, Instant::now() + self.inner.timeout).await
+        self.run(operation, request, call, true, Instant::now() + self.inner.timeout).await
     }
 
-    /// Runs a request, again only where it cannot have taken effect.
-    pub(crate) async fn rpc_once<Q, A, F, R>(&self, what: &str, request: Q, call: F) -> Result<A, Error>
+    /// Runs a request that is not idempotent. It is retried only if it cannot have taken effect.
+    pub(crate) async fn rpc_once<Q, A, F, R>(&self, operation: &str, request: Q, call: F) -> Result<A, Error>
     where
         Q: Clone,
         F: Fn(Channel, Q) -> R,
         R: Future<Output = Result<tonic::Response<A>, tonic::Status>>,
     {
-        self.run(what, request, call, false, Instant::now() + self.inner.timeout).await
+        self.run(operation, request, call, false, Instant::now() + self.inner.timeout).await
     }
 
     pub(crate) async fn run<Q, A, F, R>(
         &self,
-        what: &str,
+        operation: &str,
         request: Q,
         call: F,
         idempotent: bool,
@@ -523,12 +523,11 @@ impl Client {
     {
         let mut tries = 0;
         let mut last: Option<Error> = None;
-        // The first try of which nobody knows whether it took effect. What later tries say of themselves is no
-        // answer about that one.
+        // The first attempt with an unknown outcome. A later rejection does not prove that this one had no effect.
         let mut unsure: Option<Error> = None;
         let waiting = Waiting::new(&self.inner);
         loop {
-            // What a node said says more than that the next one is not there.
+            // An earlier error from a node is more informative than the failure to connect.
             let connection = match self.connection(deadline).await {
                 Ok(connection) => connection,
                 Err(error) => return Err(last.unwrap_or(error).after(unsure)),
@@ -537,10 +536,10 @@ impl Client {
             let error = match tokio::time::timeout_at(deadline, calling).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => connection.channel.classify(status.into()),
-                // What was said before says why. This try may have taken effect all the same.
+                // Report the previous error as context. This attempt may still have taken effect.
                 Err(_) => {
                     let before = last.map_or_else(String::new, |why| format!("; previous error: {why}"));
-                    return Err(Error::Deadline(format!("{what} at {}{before}", connection.address).into()));
+                    return Err(Error::Deadline(format!("{operation} at {}{before}", connection.address).into()));
                 }
             };
             self.give_up(&connection, &error);
@@ -563,7 +562,7 @@ impl Client {
         }
     }
 
-    /// The present connection, or the next one.
+    /// Returns the current connection, or waits for the next one until `deadline`.
     pub(crate) async fn connection(&self, deadline: Instant) -> Result<Connection, Error> {
         let mut link = self.inner.link.clone();
         let up = link.wait_for(|link| matches!(link, Link::Up(_) | Link::Revoked(_)));
@@ -581,16 +580,16 @@ impl Client {
         }
     }
 
-    /// Gives a connection up if `error` says that it, or the node behind it, is of no use now.
-    pub(crate) fn give_up(&self, connection: &Connection, error: &Error) {
+    /// Makes the connection manager switch nodes if `error` shows that the connection or its node is unusable.
+    pub(crate) fn give_up/*=>fail_over_on*/(&self, connection: &Connection, error: &Error) {
         let lost = matches!(error, Error::Lost(_) | Error::Unreachable(_));
         if lost || matches!(error.code(), ErrorCode::NotReady | ErrorCode::NoOwner) {
-            // If the queue is full, the manager is being told already.
+            // If the channel is full, the manager already has failures to process.
             let _ = self.inner.failed.try_send(connection.id);
         }
     }
 
-    /// The pause before try number `tries` + 1: doubles from 20 ms to 1 s, half of it left to chance.
+    /// Returns the delay before the next attempt. It doubles from 20 ms to 1 s, with 50% jitter.
     pub(crate) fn backoff(&self, tries: u32) -> Duration {
         BACKOFF.pause(tries, self.inner.rng.lock().roll())
     }

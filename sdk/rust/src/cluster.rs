@@ -145,11 +145,11 @@ impl Cluster {
         self.ask_drain(DrainNodeRequest { node, successor, undo: false }).await.map(drop)
     }
 
-    async fn ask_drain(&self, request: DrainNodeRequest) -> Result<Vec<String>, Error> {
-        let asked = self.client.rpc("drain a node", request, |channel, request| async move {
+    async fn ask_drain/*=>send_drain*/(&self, request: DrainNodeRequest) -> Result<Vec<String>, Error> {
+        let response = self.client.rpc("drain a node", request, |channel, request| async move {
             ClusterClient::new(channel).drain_node(request).await
         });
-        Ok(asked.await?.warnings)
+        Ok(response.await?.warnings)
     }
 
     /// Distributes shard leadership evenly, and returns the number of shards that get a different leader.
@@ -158,10 +158,10 @@ impl Cluster {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn rebalance(&self) -> Result<u32, Error> {
-        let asked = self.client.rpc("rebalance", RebalanceRequest {}, |channel, request| async move {
+        let response = self.client.rpc("rebalance", RebalanceRequest {}, |channel, request| async move {
             ClusterClient::new(channel).rebalance(request).await
         });
-        Ok(asked.await?.leaders_moved)
+        Ok(response.await?.leaders_moved)
     }
 
     /// Raises the cluster's feature level to the highest that all nodes support, and returns it. This is irreversible.
@@ -171,10 +171,10 @@ impl Cluster {
     /// `FeatureLevel` if a node runs an older version than the others.
     pub async fn finalize_upgrade(&self) -> Result<u32, Error> {
         let request = FinalizeUpgradeRequest {};
-        let asked = self.client.rpc("finalize the upgrade", request, |channel, request| async move {
+        let response = self.client.rpc("finalize the upgrade", request, |channel, request| async move {
             ClusterClient::new(channel).finalize_upgrade(request).await
         });
-        Ok(asked.await?.feature_level)
+        Ok(response.await?.feature_level)
     }
 
     /// Permanently removes a node that is down or drained. A drained node then shuts down.
@@ -184,10 +184,10 @@ impl Cluster {
     /// `FailedPrecondition` if the node is alive and not fully drained, or may hold the last replica of a shard.
     pub async fn remove(&self, node: &str) -> Result<(), Error> {
         let request = RemoveNodeRequest { node: node.to_owned() };
-        let asked = self.client.rpc("remove a node", request, |channel, request| async move {
+        let response = self.client.rpc("remove a node", request, |channel, request| async move {
             ClusterClient::new(channel).remove_node(request).await
         });
-        asked.await.map(drop)
+        response.await.map(drop)
     }
 
     /// Returns the connected node's version and feature level.

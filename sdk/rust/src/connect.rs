@@ -19,16 +19,16 @@ use crate::liveness::{Liveness, WatchedIo};
 use crate::tls::{self, Secure, Tls};
 use crate::token::{Channel, Token};
 
-/// Flow-control window of one gRPC stream, bytes. With the tonic default bulk costs twice the CPU.
+/// The flow-control window of one gRPC stream. With tonic's default, bulk transfers use twice the CPU.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// Flow-control window of a connection, bytes: the most there is. Each stream has a window of its own, and a smaller one
-/// here would let a subscription that nobody reads stop the others of its client.
+/// The connection's flow-control window, at the HTTP/2 maximum. With a smaller one, an unread subscription could block
+/// the client's other streams.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Between the pings of a connection for calls alone.
+/// The ping interval of a connection from [`channel`].
 const CHANNEL_KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// How the sentence about a refused connection begins.
+/// The prefix of the message for a refused connection. [`is_refusal`] matches on it.
 const REFUSED: &str = "nothing listens on";
-/// The largest HTTP/2 frame, bytes: a whole batch in one.
+/// The maximum HTTP/2 frame size, which fits a default-sized batch.
 const FRAME_BYTES: u32 = 128 << 10;
 
 /// A bidirectional byte stream to a node.
@@ -42,7 +42,7 @@ type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
 #[derive(Clone)]
 pub struct Connector {
     connect: Arc<dyn Fn(String) -> Connecting + Send + Sync>,
-    /// That of the requests that are sent over it.
+    /// The URI scheme of requests: `http` or `https`.
     scheme: &'static str,
 }
 
@@ -66,8 +66,8 @@ impl Connector {
         Connector::new(|address| async move { connect(tokio::net::lookup_host(address).await?.collect()).await })
     }
 
-    /// The same within TLS.
-    pub(crate) fn within(self, tls: Secure) -> Connector {
+    /// Wraps this connector's streams in TLS.
+    pub(crate) fn within/*=>with_tls*/(self, tls: Secure) -> Connector {
         let connect = move |address: String| -> Connecting {
             let connecting = (self.connect)(address.clone());
             let tls = tls.clone();
@@ -77,19 +77,19 @@ impl Connector {
     }
 }
 
-/// Connects to whichever address of a node answers first.
+/// Connects to whichever of a node's addresses accepts first.
 async fn connect(found: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let stream = weft_batch::connect_first(found, TcpStream::connect, tokio::time::sleep).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// Times of a connection.
+/// The timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
-    /// To connect and shake hands.
+    /// The timeout for connecting, including handshakes.
     pub(crate) connect: Duration,
-    /// Between HTTP/2 pings, idle or not.
+    /// The interval between HTTP/2 pings, even when idle.
     pub(crate) keep_alive: Duration,
 }
 
@@ -116,7 +116,7 @@ pub fn server_address(text: &str) -> Result<String, Error> {
     if weft_batch::host_and_port(address).is_some() {
         return Ok(server.to_owned());
     }
-    // With a good host in its place, the port alone is looked at.
+    // Substitute a valid host to find out whether the host or the port is invalid.
     let Some((_, port)) = address.rsplit_once(':') else { return Err(wrong("has no port")) };
     match weft_batch::host_and_port(&format!("host:{port}")) {
         Some(_) => Err(wrong("is not host:port")),
@@ -124,19 +124,19 @@ pub fn server_address(text: &str) -> Result<String, Error> {
     }
 }
 
-/// Whether a server's address asks for TLS or for none, if it says so, and its `host:port`.
+/// Splits an address into its scheme (`Some(true)` for TLS, `None` if absent) and its `host:port`.
 fn split_scheme(server: &str) -> (Option<bool>, &str) {
     let schemes = [("https://", true), ("http://", false)];
-    let told = schemes.iter().find_map(|(scheme, tls)| Some((Some(*tls), server.strip_prefix(scheme)?)));
-    told.unwrap_or((None, server))
+    let explicit = schemes.iter().find_map(|(scheme, tls)| Some((Some(*tls), server.strip_prefix(scheme)?)));
+    explicit.unwrap_or((None, server))
 }
 
-/// The `host:port` of each server, and the way there: within TLS if an address says `https://`, or if `tls` is set and none says
-/// `http://`.
+/// Returns each server's `host:port` and the connector to use. TLS is enabled if an address starts with `https://`, or
+/// if `tls` is set and no address starts with `http://`.
 ///
 /// # Errors
-/// `Invalid`: a malformed address, one that contradicts another, or a file of `tls`.
-pub(crate) fn way(servers: &[String], connector: Connector, tls: &Tls) -> Result<(Vec<String>, Connector), Error> {
+/// `Invalid` if an address is malformed, the schemes conflict, or a TLS file is unusable.
+pub(crate) fn way/*=>resolve_transport*/(servers: &[String], connector: Connector, tls: &Tls) -> Result<(Vec<String>, Connector), Error> {
     let servers = servers.iter().map(|server| server_address(server)).collect::<Result<Vec<_>, _>>()?;
     let wants = |wanted: bool| servers.iter().any(|server| split_scheme(server).0 == Some(wanted));
     if wants(true) && wants(false) {
@@ -180,13 +180,13 @@ pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Dur
     open(&connector, &servers[0], token, timing).await
 }
 
-/// Whether it is [`explain`]'s word for a connection that was refused, or for TLS that cannot come about, or a node wants to know who
-/// asks.
+/// Returns whether waiting is unlikely to fix a connection error: the port is closed, TLS failed, or the credentials
+/// were rejected.
 pub(crate) fn is_refusal(error: &Error) -> bool {
     is_forbidden(error) || matches!(error, Error::Unreachable(why) if why.starts_with(REFUSED) || tls::is_told(why))
 }
 
-/// Whether a node does not let this client in.
+/// Returns whether a node rejected the client's credentials or permissions.
 pub(crate) fn is_forbidden(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
 }
@@ -197,8 +197,8 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
     while let Some(error) = cause {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let tls = error.downcast_ref().or_else(|| inner.and_then(|inner| inner.downcast_ref()));
-        if let Some(told) = tls.and_then(|error| tls::explain(address, error)) {
-            return told;
+        if let Some(message) = tls.and_then(|error| tls::explain(address, error)) {
+            return message;
         }
         if error.downcast_ref().and_then(h2::Error::reason) == Some(h2::Reason::INADEQUATE_SECURITY) {
             return tls::wants_tls(address);
@@ -224,7 +224,7 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         return format!("the name {host} does not resolve");
     }
-    // HTTP/2 keeps the words alone of what happens beneath it.
+    // The HTTP/2 layer keeps only the text of a TLS error, not its type.
     if text.contains("CertificateRequired") {
         return tls::wants_certificate(address);
     }
@@ -246,7 +246,8 @@ pub(crate) async fn open(
     let origin = origin.map_err(|error| Error::invalid(format!("`{address}` is not host:port: {error}")))?;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(wrong)?
-        // The connector makes the TLS, which the address would ask tonic for.
+        // The connector handles TLS. An `https` endpoint would make tonic attempt it too, so only the origin has that
+        // scheme.
         .origin(origin)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -284,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_as_they_are_meant() {
+    fn normalizes_and_validates_addresses() {
         for (text, address) in [
             ("127.0.0.1:7400", "127.0.0.1:7400"),
             ("http://node-1.example:7400/", "http://node-1.example:7400"),
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_spoken_where_it_is_asked_for() {
+    fn scheme_and_settings_select_tls() {
         let scheme = |servers: &[&str], tls: &Tls| {
             let servers: Vec<String> = servers.iter().map(|server| (*server).to_owned()).collect();
             way(&servers, Connector::tcp(), tls).map(|(servers, connector)| (servers.join(","), connector.scheme))
@@ -330,8 +331,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_says_nothing_holds_up_no_other() {
-        // Its backlog is full: the system answers no more of those that connect.
+    async fn unresponsive_address_does_not_block_the_next() {
+        // Fill the listen backlog, so that further connection attempts hang.
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let silent = socket.listen(1).expect("it listens");

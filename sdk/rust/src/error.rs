@@ -94,8 +94,7 @@ impl Error {
         retry_name(self.retry())
     }
 
-    /// This error as the answer to a request of which an earlier try, `unsure`, may have taken effect: then it cannot
-    /// say that nothing has.
+    /// Converts a safe-to-retry error into `OutcomeUnknown` if an earlier attempt, `unsure`, may have taken effect.
     pub(crate) fn after(self, unsure: Option<Error>) -> Error {
         match unsure {
             Some(unsure) if self.retry() == Retry::Same => {
@@ -113,7 +112,7 @@ impl Error {
         Error::refused(ErrorCode::OutcomeUnknown, message)
     }
 
-    /// An error of the table, with what it says may be done.
+    /// Creates an error with the code's default retry rule.
     pub(crate) fn refused(code: ErrorCode, message: impl Into<Arc<str>>) -> Error {
         Error::Refused { code, message: message.into(), retry: row_of(code).retry, owner: 0 }
     }
@@ -136,9 +135,9 @@ impl From<tonic::Status> for Error {
         let info = status.get_details_error_info().filter(|info| info.domain == "weft");
         if let Some(info) = info {
             let code = code_of(&info.reason).unwrap_or_default();
-            let told = info.metadata.get("retry").and_then(|name| retry_of(name));
+            let stated = info.metadata.get("retry").and_then(|name| retry_of(name));
             let owner = info.metadata.get("owner").and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0);
-            let retry = told.unwrap_or(row_of(code).retry);
+            let retry = stated.unwrap_or(row_of(code).retry);
             return Error::Refused { code, message: status.message().into(), retry, owner };
         }
         if never_taken(&status) {
@@ -157,9 +156,9 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// Whether no node has looked at the request: it never left, or its node has said so, as one does that is stopping
-/// (RFC 9113, 6.8 and 8.7).
-fn never_taken(status: &tonic::Status) -> bool {
+/// Returns whether the request was certainly not processed: it was never sent, or the node refused the stream, as it
+/// does when shutting down (RFC 9113, 6.8 and 8.7).
+fn never_taken/*=>was_not_processed*/(status: &tonic::Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<h2::Error>() {
@@ -173,8 +172,8 @@ fn never_taken(status: &tonic::Status) -> bool {
     false
 }
 
-/// What a status that no node has sent says, without the names of types that its libraries put there.
-fn told(status: &tonic::Status) -> String {
+/// Describes a transport error, without the type names that libraries add.
+fn told/*=>transport_message*/(status: &tonic::Status) -> String {
     let cause = std::error::Error::source(status).map(inmost);
     match cause {
         Some(cause) if status.message().is_empty() || cause.contains(status.message()) => cause,
@@ -184,8 +183,8 @@ fn told(status: &tonic::Status) -> String {
     }
 }
 
-/// The message of the last of an error's causes: what happened, without the layers that passed it on.
-pub(crate) fn inmost(error: &(dyn std::error::Error + 'static)) -> String {
+/// Returns the message of an error's root cause.
+pub(crate) fn inmost/*=>root_cause*/(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(cause) = last.source() {
         last = cause;
@@ -216,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_connection_is_told_without_names_of_types() {
+    fn lost_connection_message_has_no_type_names() {
         let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
         let lost = Error::from(tonic::Status::from_error(Box::new(broken))).to_string();
         assert!(lost.ends_with("broken pipe") && !lost.contains("::") && !lost.contains("source"), "{lost}");
@@ -247,16 +246,16 @@ mod tests {
         };
         let status = |details| tonic::Status::with_error_details(tonic::Code::Unavailable, "why", details);
 
-        let told = Error::from(status(details("UNKNOWN_TOPIC", Some("NEVER"))));
+        let explicit = Error::from(status(details("UNKNOWN_TOPIC", Some("NEVER"))));
         assert_eq!(
-            (told.code(), told.retry(), told.code_name()),
+            (explicit.code(), explicit.retry(), explicit.code_name()),
             (ErrorCode::UnknownTopic, Retry::Never, "UNKNOWN_TOPIC")
         );
         let by_code = Error::from(status(details("NO_OWNER", None)));
         assert_eq!((by_code.code(), by_code.retry()), (ErrorCode::NoOwner, Retry::Same));
         for row in weft_batch::codes::TABLE {
-            let untold = Error::from(status(details(reason(row.code), None)));
-            assert_eq!((untold.code(), untold.retry()), (row.code, row.retry));
+            let implicit = Error::from(status(details(reason(row.code), None)));
+            assert_eq!((implicit.code(), implicit.retry()), (row.code, row.retry));
         }
         let lost = Error::from(tonic::Status::unavailable("broken pipe"));
         assert!(matches!(lost, Error::Lost(_)));

@@ -140,7 +140,7 @@ pub fn event(key: impl Into<bytes::Bytes>, data: impl Into<bytes::Bytes>) -> Eve
     Event { key: key.into(), data: data.into(), ..Event::default() }
 }
 
-/// The header of an event with its W3C trace context.
+/// The event header that holds the W3C trace context.
 const TRACEPARENT: &str = "traceparent";
 
 /// Attaches a W3C trace context to an event, so that the trace continues in handlers and subscribers.

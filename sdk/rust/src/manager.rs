@@ -1,4 +1,4 @@
-//! Keeps one connection up: tries the nodes in turn, follows the membership, and moves on when one fails.
+//! Maintains one connection: tries the nodes in turn, tracks the cluster's members, and fails over when the node fails.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::connect::{self, Connector, Timing};
 use crate::error::{Error, ErrorCode};
 use crate::token::{Channel, Token};
 
-/// After all known nodes were tried without success.
+/// The delay after every known node has failed.
 const ROUND_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(1));
 /// At most this many learned addresses are kept.
 const LEARNED_MAX: usize = 256;
@@ -27,10 +27,10 @@ const TICKS_PER_HEARTBEAT: u32 = 2;
 /// Five missed heartbeats: 2.5 seconds by default.
 const SILENT_TICKS_MAX: u32 = 5 * TICKS_PER_HEARTBEAT;
 
-/// A connection that is up.
+/// An established connection.
 #[derive(Clone)]
 pub(crate) struct Connection {
-    /// Counts connections of this client.
+    /// A sequence number among this client's connections.
     pub(crate) id: u64,
     /// `host:port`.
     pub(crate) address: Arc<str>,
@@ -44,20 +44,20 @@ impl Connection {
     }
 }
 
-/// What the manager publishes.
+/// The connection state that the manager publishes.
 #[derive(Clone)]
-pub(crate) enum Link {
-    /// Looking for a node; the last failure.
+pub(crate) enum Link/*=>ConnectionState*/ {
+    /// The manager is looking for a node. Holds the last failure.
     Down(Option<Error>),
-    /// The same, and each address that is known refuses: nothing listens there, or TLS cannot come about.
+    /// Like `Down`, but every known address refused the connection, failed TLS or rejected the credentials.
     Refused(Error),
     /// The cluster no longer accepts the credentials with which the client was connected. Requests fail without waiting.
     Revoked(Error),
     Up(Connection),
 }
 
-/// Starts the manager's task; it ends when the last sender of the returned channel drops. Send a connection's
-/// id there when it is of no more use.
+/// Starts the manager's task. Sending a connection's ID on the returned channel triggers a failover. The task exits
+/// when all senders are dropped.
 pub(crate) fn spawn(
     (servers, seeds_only): (Vec<String>, bool),
     (connector, token): (Connector, Option<Token>),
@@ -86,7 +86,7 @@ struct ConnectionManager {
     failed: mpsc::Receiver<u64>,
     connections: u64,
     tries: u32,
-    /// Each address of this round has refused so far.
+    /// Whether every address tried in this round has refused the connection.
     refused: bool,
 }
 
@@ -117,7 +117,7 @@ impl ConnectionManager {
         }
     }
 
-    /// Connects, and has the node answer one request: a process that hangs accepts connections too.
+    /// Connects and waits for the response to one request, because a hung process still accepts connections.
     async fn connect(&self, address: &str) -> Result<(Channel, Watch), Error> {
         let token = self.token.as_ref().map(|token| token.refreshed(Duration::ZERO));
         let channel = connect::open(&self.connector, address, token, self.timeout).await?;
@@ -127,13 +127,13 @@ impl ConnectionManager {
             Ok(Ok(watch)) => Ok((channel, Some(watch.into_inner()))),
             // A server without membership can still serve other requests.
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok((channel, None)),
-            // No status of a node, but of the connection: its cause says more.
+            // A transport error, not a node's response. The node's rejection or the root cause is more informative.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
                 tokio::time::timeout(self.timeout.connect, channel.accepted()).await.unwrap_or(Ok(()))?;
                 Err(Error::Unreachable(connect::explain(address, &status).into()))
             }
             Ok(Err(status)) => Err(match Error::from(status) {
-                // Another node would say the same.
+                // Every other node would reject the credentials too.
                 forbidden if connect::is_forbidden(&forbidden) => forbidden,
                 error => Error::Unreachable(format!("{address}: {error}").into()),
             }),
@@ -165,7 +165,7 @@ impl ConnectionManager {
             tokio::select! {
                 biased;
                 failed = self.failed.recv() => match failed {
-                    Some(failed) if failed == id => return Error::Lost(format!("{address}: given up").into()),
+                    Some(failed) if failed == id => return Error::Lost(format!("{address}: the client is failing over").into()),
                     Some(_) => {}
                     None => return Error::Closed,
                 },
@@ -190,7 +190,7 @@ impl ConnectionManager {
     }
 }
 
-/// The next news of the membership; never, if the node does not tell.
+/// Waits for the next membership update, or forever if the node does not provide them.
 async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::Status> {
     match watch {
         Some(watch) => watch.message().await,
@@ -198,12 +198,12 @@ async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::
     }
 }
 
-/// The addresses to try, in turn: those given, then those learned.
+/// The addresses to try in rotation: the configured ones, then the discovered ones.
 struct Nodes {
-    given: Vec<String>,
+    given/*=>seeds*/: Vec<String>,
     learned: Vec<String>,
     seeds_only: bool,
-    /// The place of the next one to try.
+    /// The index of the next address.
     next: usize,
     /// How many were tried since the last success.
     tried: usize,
@@ -216,11 +216,11 @@ impl Nodes {
 
     fn next(&mut self) -> String {
         let count = self.given.len() + self.learned.len();
-        let place = self.next % count;
-        self.next = place + 1;
+        let index = self.next % count;
+        self.next = index + 1;
         self.tried += 1;
-        let learned = place.checked_sub(self.given.len());
-        learned.map_or_else(|| self.given[place].clone(), |place| self.learned[place].clone())
+        let learned = index.checked_sub(self.given.len());
+        learned.map_or_else(|| self.given[index].clone(), |index| self.learned[index].clone())
     }
 
     /// True when every address was tried since the last success or round.

@@ -14,12 +14,12 @@ use crate::client::Client;
 use crate::error::{Error, ErrorCode};
 use crate::subscriber::StartAt;
 
-/// Ranges in one request.
+/// Maximum number of offset ranges in one request.
 const RANGES_MAX: usize = 4_096;
 /// The number of events, and the bytes of their data, that one request retries. The node reads each of them.
 const RETRIES_MAX: usize = 128;
 const RETRY_BYTES_MAX: usize = 8 << 20;
-/// How long a partition's owner is asked for its cursor, and how often.
+/// How long to poll for a partition's cursor, and the polling interval.
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(10);
 const CURSOR_PAUSE: Duration = Duration::from_millis(100);
 
@@ -63,7 +63,7 @@ pub struct ParkedEvent {
     /// The copy in the dead-letter topic. Its headers repeat the fields above.
     pub event: Event,
     /// Partition and offset of the copy.
-    place: (u32, u64),
+    place/*=>copy_position*/: (u32, u64),
 }
 
 impl Parked {
@@ -75,7 +75,7 @@ impl Parked {
         let mut list = Parked { events: Vec::new(), dead_letter_topic, client, topic, group };
         let mut done = match list.cursors().await {
             Ok(cursors) => Some(cursors),
-            // It is made with the first event.
+            // The dead-letter topic is created when the first event is parked.
             Err(error) if error.code() == ErrorCode::UnknownTopic => return Ok(list),
             Err(error) if error.code() == ErrorCode::UnknownGroup => None,
             Err(error) => return Err(error),
@@ -110,8 +110,8 @@ impl Parked {
         let largest = self.events.iter().map(|parked| parked.event.data.len()).max().unwrap_or(0);
         let mut retried = 0;
         for events in self.events.chunks((RETRY_BYTES_MAX / largest.max(1)).clamp(1, RETRIES_MAX)) {
-            let places: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
-            retried += self.client.groups().settle(&self.topic, &self.group, &places, Settlement::RetryParked).await?;
+            let ranges: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
+            retried += self.client.groups().settle(&self.topic, &self.group, &ranges, Settlement::RetryParked).await?;
         }
         if retried >= self.events.len() as u64 {
             return Ok(Vec::new());
@@ -134,19 +134,21 @@ impl Parked {
     /// See [`Groups::skip`](crate::Groups::skip).
     pub async fn discard(self) -> Result<(), Error> {
         for events in self.events.chunks(RANGES_MAX) {
-            let places: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
-            self.client.groups().skip(&self.dead_letter_topic, &self.group, &places).await?;
+            let ranges: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
+            self.client.groups().skip(&self.dead_letter_topic, &self.group, &ranges).await?;
         }
         Ok(())
     }
 
-    /// How far the list has been dealt with, by partition. Those whose owner has not answered are missing.
+    /// Returns the group's cursor in each partition of the dead-letter topic. Partitions whose owner did not respond
+    /// are missing.
     async fn cursors(&self) -> Result<BTreeMap<u32, GroupCursor>, Error> {
         let description = self.client.groups().describe(&self.dead_letter_topic, &self.group).await?;
         Ok(description.cursors.into_iter().map(|cursor| (cursor.partition, cursor)).collect())
     }
 
-    /// One of `known`, which is asked for again while it is missing: without it, what was dropped would be listed.
+    /// Returns a partition's cursor, polling while it is missing from `known`. Without it, resolved events would be
+    /// listed again.
     async fn cursor<'a>(
         &self,
         known: &'a mut BTreeMap<u32, GroupCursor>,
@@ -165,8 +167,8 @@ impl Parked {
         })
     }
 
-    /// `None` for what others have parked, or published, in the same dead-letter topic.
-    fn own(&self, event: Event, place: (u32, u64)) -> Option<ParkedEvent> {
+    /// Parses a dead letter. Returns `None` for events of other groups or producers that share the dead-letter topic.
+    fn own/*=>parse_own*/(&self, event: Event, position: (u32, u64)) -> Option<ParkedEvent> {
         let header = |name: &str| event.headers.get(name).map_or("", String::as_str);
         if header(parked::TOPIC) != self.topic || header(parked::GROUP) != self.group {
             return None;
@@ -178,7 +180,7 @@ impl Parked {
             reason: header(parked::REASON).to_owned(),
             parked_ms: header(parked::PARKED_MS).parse().unwrap_or(0),
             event,
-            place,
+            place: position,
         })
     }
 }

@@ -9,10 +9,10 @@ use weft_proto::v1::{Ack, Event, RequestEvent};
 use crate::client::Client;
 use crate::error::Error;
 
-/// The longest that replies are waited for.
+/// The maximum reply timeout.
 const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// How much longer than asked for a node's answer is waited for.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Extra time beyond the reply timeout for the node's own response to arrive.
+const ANSWER_MAX/*=>RESPONSE_GRACE*/: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Publishes a request event and waits for the first reply.
@@ -86,7 +86,7 @@ impl Client {
             replies_max: count,
             ack: ack.into(),
         };
-        // The node says when the time is over; whoever does not hear that waits a little longer.
+        // The node enforces the timeout. The local deadline only covers a node that does not respond.
         let deadline = Instant::now() + timeout + ANSWER_MAX;
         let call = |channel, request| async move { EventsClient::new(channel).request(request).await };
         let answer = self.run("request", request, call, false, deadline).await?;

@@ -152,7 +152,7 @@ impl Schemas {
         self.ask(topic, What::Definition(definition), compatibility).await
     }
 
-    async fn ask(&self, topic: &str, what: What, compatibility: Compatibility) -> Result<u32, Error> {
+    async fn ask/*=>send_check*/(&self, topic: &str, what: What, compatibility: Compatibility) -> Result<u32, Error> {
         let (topic, namespace) = self.named(topic);
         let request = CheckSchemaRequest { topic, namespace, what: Some(what), compatibility: compatibility.into() };
         let response = self

@@ -19,9 +19,9 @@ use weft_proto::v1::{
 use crate::client::Client;
 use crate::error::Error;
 
-/// The lease of an instance whose program names none.
+/// The default lease duration of an instance.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
-/// A lease is renewed so many times while it lasts.
+/// The number of renewals per lease duration.
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// Manages the services in the client's namespace. Created by [`Client::services`].
@@ -386,7 +386,7 @@ impl Registration {
 }
 
 /// Renews the lease until `stopped`, then deregisters.
-async fn keep(
+async fn keep/*=>maintain_lease*/(
     instance: InstanceBuilder,
     first: RegisterInstanceResponse,
     id: watch::Sender<u64>,
@@ -412,7 +412,7 @@ async fn keep(
     deregister(&instance.client, request).await
 }
 
-/// Renews it, or registers it again if its lease has run out.
+/// Renews the lease, or registers the instance again if it has expired.
 async fn renew(instance: &InstanceBuilder, id: &watch::Sender<u64>) {
     let request = RenewInstanceRequest { instance: *id.borrow() };
     let renewed = instance

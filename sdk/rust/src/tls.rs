@@ -24,7 +24,7 @@ const HTTP2: &[u8] = b"h2";
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     ca: Option<PathBuf>,
-    shown: Option<(PathBuf, PathBuf)>,
+    shown/*=>client_certificate*/: Option<(PathBuf, PathBuf)>,
 }
 
 impl Tls {
@@ -71,7 +71,7 @@ impl Tls {
         Ok(Arc::new(config))
     }
 
-    fn believed(&self) -> Result<RootCertStore, Error> {
+    fn believed/*=>trusted_roots*/(&self) -> Result<RootCertStore, Error> {
         let mut roots = RootCertStore::empty();
         let Some(file) = &self.ca else {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -102,23 +102,23 @@ fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
     Error::invalid(format!("{}: {why}", file.display()))
 }
 
-/// Puts TLS around connections. Cheap to clone.
+/// Wraps connections in TLS. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Secure {
+pub(crate) struct Secure/*=>TlsDialer*/ {
     tls: Tls,
-    /// As the files were when they were good last.
+    /// The configuration from the last successful read of the files.
     config: Arc<Mutex<Arc<ClientConfig>>>,
 }
 
 impl Secure {
     /// # Errors
-    /// As of [`Tls::config`].
+    /// See [`Tls::config`].
     pub(crate) fn new(tls: Tls) -> Result<Secure, Error> {
         let config = Arc::new(Mutex::new(tls.config(&[HTTP2])?));
         Ok(Secure { tls, config })
     }
 
-    /// The handshake with the node at `address`, whose certificate must name that host.
+    /// Performs the handshake with the node at `address`, whose certificate must match that host.
     pub(crate) async fn connect(&self, address: &str, io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
@@ -126,7 +126,7 @@ impl Secure {
         Ok(Box::new(TlsConnector::from(config).connect(name, io).await?))
     }
 
-    /// With the files as they are now, if they are good.
+    /// Rereads the files, and falls back to the previous configuration if they are invalid.
     async fn newest(&self) -> Arc<ClientConfig> {
         let tls = self.tls.clone();
         let read =
@@ -139,15 +139,15 @@ impl Secure {
     }
 }
 
-/// How the sentences about TLS begin that no patience will change.
-const TOLD: &str = "TLS with ";
+/// The prefix of the messages for TLS failures that a retry cannot fix.
+const TOLD/*=>TLS_FAILURE_PREFIX*/: &str = "TLS with ";
 
-/// Whether it is one of them.
-pub(crate) fn is_told(why: &str) -> bool {
+/// Returns whether a message describes such a permanent TLS failure.
+pub(crate) fn is_told/*=>is_tls_failure*/(why: &str) -> bool {
     why.starts_with(TOLD)
 }
 
-/// Why the handshake with a node failed, for a person; `None` if its own words say it.
+/// Explains a failed handshake. Returns `None` if rustls's own message is sufficient.
 pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
     let why = match error {
         rustls::Error::InvalidCertificate(error) => format!("its certificate {}", fault(error)),
@@ -158,7 +158,7 @@ pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
     Some(format!("{TOLD}{address}: {why}"))
 }
 
-fn fault(error: &CertificateError) -> String {
+fn fault/*=>certificate_problem*/(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => {
             "is signed by an untrusted CA; pass the CA certificate with --tls-ca FILE or WEFT_TLS_CA".to_owned()
@@ -174,12 +174,12 @@ fn fault(error: &CertificateError) -> String {
     }
 }
 
-/// What is said where a node refuses a client without a certificate.
+/// The message for a node that requires a client certificate.
 pub(crate) fn wants_certificate(address: &str) -> String {
     format!("{TOLD}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE")
 }
 
-/// What is said where a node refuses a client without TLS.
+/// The message for a node that requires TLS.
 pub(crate) fn wants_tls(address: &str) -> String {
     format!(
         "{TOLD}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
@@ -201,16 +201,16 @@ mod tests {
 
     #[test]
     fn failed_handshakes_are_explained() {
-        let told = |error: rustls::Error| explain("n1:7400", &error).expect("it is known");
+        let explained = |error: rustls::Error| explain("n1:7400", &error).expect("it is known");
         let name = ServerName::try_from("n1").expect("a name");
         let presented = vec!["weft.example".to_owned()];
         let other = CertificateError::NotValidForNameContext { expected: name, presented };
-        assert!(told(other.into()).contains("other names: weft.example"));
-        assert!(told(CertificateError::UnknownIssuer.into()).contains("--tls-ca"));
-        assert!(told(CertificateError::Expired.into()).contains("has expired"));
-        assert!(told(rustls::InvalidMessage::InvalidContentType.into()).contains("does not use TLS"));
-        assert!(told(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)).contains("--tls-cert"));
-        assert!([told(CertificateError::Expired.into()), wants_tls("n1:7400")].iter().all(|told| is_told(told)));
+        assert!(explained(other.into()).contains("other names: weft.example"));
+        assert!(explained(CertificateError::UnknownIssuer.into()).contains("--tls-ca"));
+        assert!(explained(CertificateError::Expired.into()).contains("has expired"));
+        assert!(explained(rustls::InvalidMessage::InvalidContentType.into()).contains("does not use TLS"));
+        assert!(explained(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)).contains("--tls-cert"));
+        assert!([explained(CertificateError::Expired.into()), wants_tls("n1:7400")].iter().all(|message| is_told(message)));
         assert_eq!(explain("n1:7400", &rustls::Error::General("odd".into())), None);
     }
 }

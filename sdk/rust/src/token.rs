@@ -15,7 +15,7 @@ use crate::error::{Error, ErrorCode, Retry};
 use crate::greeting::Greeting;
 use crate::liveness::Liveness;
 
-/// Where nodes look for it. Calls of services keep an `authorization` of their own.
+/// The header that carries the token. `authorization` is left to the services that are called through Weft.
 const HEADER: &str = "weft-token";
 
 /// How long the content of a followed token file is cached.
@@ -43,12 +43,12 @@ impl Token {
     ///
     /// `Invalid` if the text does not start with `weft_` or `eyJ`, or is not a valid HTTP header value.
     pub fn new(text: &str) -> Result<Token, Error> {
-        // The header of each JSON Web Token is an object, and begins so in base64.
+        // A JSON Web Token starts with a JSON object, whose base64 form starts with `eyJ`.
         let is_one = ["weft_", "eyJ"].iter().any(|begin| text.trim().starts_with(begin));
         let value = HeaderValue::from_str(text.trim()).ok().filter(|_| is_one);
         let mut value = value
             .ok_or_else(|| Error::invalid("invalid token: Weft tokens begin with weft_, JSON Web Tokens with eyJ"))?;
-        // It is in no log.
+        // Keeps the token out of debug output and logs.
         value.set_sensitive(true);
         Ok(Token { value, file: None })
     }
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_token_is_refused_and_no_token_is_shown() {
+    fn rejects_invalid_tokens_and_hides_valid_ones() {
         assert!(Token::new("hunter2").is_err() && Token::new("weft_\n1").is_err());
         let token = Token::new("weft_1_2\n").expect("files end with a line");
         assert!(!format!("{token:?}").contains("weft_1"));

@@ -1,4 +1,4 @@
-//! The producer and the subscribers against nodes that misbehave: one integration binary.
+//! Producers and subscribers against fake nodes with injected faults.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -13,7 +13,7 @@ use fake::{Fake, Fault, TOPIC};
 use weft_batch::parked;
 use weft_sdk::{Client, Compression, ErrorCode, Event, StartAt, event};
 
-/// More than anything here takes, also on a slow machine.
+/// Longer than any test needs, even on a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn client(fakes: &[&Fake]) -> Client {
@@ -45,7 +45,7 @@ async fn publish_and_check(fault: Fault, count: u64) {
 }
 
 #[tokio::test]
-async fn times_without_end_are_refused() {
+async fn rejects_unbounded_timeouts() {
     let fake = Fake::start(fake::Log::default(), Fault::None).await;
     let client = client(&[&fake]).await;
     let handled = client.producer(TOPIC).handled(&[], Duration::MAX).open().await.map(drop);
@@ -60,12 +60,12 @@ async fn events_are_stored_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_breaks_after_storing_makes_no_doubles() {
+async fn a_stream_that_breaks_after_storing_creates_no_duplicates() {
     publish_and_check(Fault::BreakAfter(7), 5_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_for_the_moment_keep_the_order() {
+async fn retryable_rejections_keep_the_order() {
     publish_and_check(Fault::RefuseEvery(5), 5_000).await;
 }
 
@@ -75,7 +75,7 @@ async fn late_answers_keep_the_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_that_is_begun_again_stores_nothing_twice() {
+async fn a_restarted_copy_stores_no_duplicates() {
     let from = fake::Log::default();
     let to = fake::Log::default();
     let source = client(&[&Fake::start(from.clone(), Fault::None).await]).await;
@@ -120,7 +120,7 @@ async fn an_observer_skips_a_record_that_is_not_an_event() {
 }
 
 #[tokio::test]
-async fn a_receipt_names_the_place_of_each_event() {
+async fn each_receipt_has_its_events_offset() {
     let fake = Fake::start(fake::Log::default(), Fault::None).await;
     let producer = client(&[&fake]).await.producer(TOPIC).open().await.unwrap();
     let mut pending = Vec::new();
@@ -133,7 +133,7 @@ async fn a_receipt_names_the_place_of_each_event() {
 }
 
 #[tokio::test]
-async fn an_event_that_is_refused_for_good_gives_its_numbers_to_the_next() {
+async fn sequences_of_a_rejected_event_are_reused() {
     let log = fake::Log::default();
     let fake = Fake::start(log.clone(), Fault::RefuseData("bad".into())).await;
     let producer = client(&[&fake]).await.producer(TOPIC).batch_bytes(1).open().await.unwrap();
@@ -150,7 +150,7 @@ async fn an_event_that_is_refused_for_good_gives_its_numbers_to_the_next() {
 }
 
 #[tokio::test]
-async fn what_can_never_be_packed_is_refused_at_once() {
+async fn oversized_event_is_rejected_immediately() {
     let fake = Fake::start(fake::Log::default(), Fault::None).await;
     let producer = client(&[&fake]).await.producer(TOPIC).open().await.unwrap();
     let large = producer.send(event("k", vec![0; 2 << 20])).await.err().unwrap();
@@ -160,13 +160,13 @@ async fn what_can_never_be_packed_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn without_a_node_nothing_is_promised() {
+async fn connecting_without_a_node_is_unreachable() {
     let connecting = Client::builder().servers(["127.0.0.1:1"]).timeout(Duration::from_millis(200));
     assert!(matches!(connecting.connect().await.err(), Some(weft_sdk::Error::Unreachable(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_observer_goes_on_where_it_was() {
+async fn observer_resumes_at_its_position() {
     let log = fake::Log::default();
     let healthy = Fake::start(log.clone(), Fault::None).await;
     let producer = client(&[&healthy]).await.producer(TOPIC).batch_bytes(500).open().await.unwrap();
@@ -189,7 +189,7 @@ async fn an_observer_goes_on_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_goes_on_from_a_node_that_comes_to_no_owner() {
+async fn subscription_fails_over_from_a_node_without_an_owner() {
     let log = fake::Log::default();
     let healthy = Fake::start(log.clone(), Fault::None).await;
     let producer = client(&[&healthy]).await.producer(TOPIC).open().await.unwrap();
@@ -204,12 +204,12 @@ async fn a_subscription_goes_on_from_a_node_that_comes_to_no_owner() {
         consumer.next().await.unwrap().handle.ack();
         consumer.close().await.unwrap();
     };
-    tokio::time::timeout(TIMEOUT, joined).await.expect("it goes on at the other node");
+    tokio::time::timeout(TIMEOUT, joined).await.expect("it fails over to the other node");
 }
 
-/// The end moves on meanwhile: the last events of then are meant, not of now.
+/// The end advances during the failover. The start must stay relative to the original end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_observer_of_the_last_events_goes_on_where_it_was() {
+async fn observer_of_the_last_events_resumes_at_its_position() {
     const LAST: u64 = 10;
     let log = fake::Log::default();
     let healthy = Fake::start(log.clone(), Fault::None).await;
@@ -252,7 +252,7 @@ async fn a_consumer_joins_again_and_its_acks_arrive() {
         let Ok(delivery) = next else { continue };
         let delivery = delivery.unwrap();
         if void.is_none() {
-            // Kept over the break: it becomes void, and comes again.
+            // Hold this delivery across the failover. It becomes void and is redelivered.
             void = Some(delivery.handle);
             continue;
         }
@@ -279,15 +279,15 @@ async fn a_producer_ends_with_its_topic() {
 }
 
 #[tokio::test]
-async fn what_a_client_waits_for_is_told() {
-    let nobody = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let client = Client::builder().servers([nobody.to_string()]).timeout(TIMEOUT).start().unwrap();
-    assert_eq!(client.waits_for(), None, "nothing is asked");
-    let asking = tokio::spawn({
+async fn waits_for_reports_why_requests_are_pending() {
+    let closed_port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let client = Client::builder().servers([closed_port.to_string()]).timeout(TIMEOUT).start().unwrap();
+    assert_eq!(client.waits_for(), None, "no request is pending");
+    let request = tokio::spawn({
         let client = client.clone();
         async move { client.cluster().members().await }
     });
-    let told = async {
+    let reported = async {
         loop {
             match client.waits_for() {
                 Some(why) if why.contains("nothing listens") => return,
@@ -295,14 +295,14 @@ async fn what_a_client_waits_for_is_told() {
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, told).await.expect("it is told");
-    asking.abort();
-    let _ = asking.await;
-    assert_eq!(client.waits_for(), None, "nothing is asked any more");
+    tokio::time::timeout(TIMEOUT, reported).await.expect("the reason is reported");
+    request.abort();
+    let _ = request.await;
+    assert_eq!(client.waits_for(), None, "the request was cancelled");
 }
 
 #[tokio::test]
-async fn what_was_dropped_is_not_listed_while_an_owner_has_not_said_so() {
+async fn parked_list_waits_for_cursors_and_omits_discarded_events() {
     let fake = Fake::start(fake::Log::default(), Fault::CursorsLate(Arc::new(AtomicU32::new(3)))).await;
     let client = client(&[&fake]).await;
     let producer = client.producer(TOPIC).open().await.unwrap();

@@ -1,4 +1,5 @@
-//! One partition's way through the producer: pack, number, send, send again. No I/O; time is an argument.
+//! The producer's queue for one partition: packs events, assigns sequence numbers, and decides what to send and retry.
+//! It does no I/O.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,113 +14,114 @@ use weft_proto::v1::{Event, Receipt};
 use super::EventReceipt;
 use crate::error::{Error, ErrorCode, Retry};
 
-/// Batches of one partition from the first unanswered one to the last that may be sent, those answered in between
-/// included. The shard remembers this many receipts per producer, so a batch that is sent again is always known.
+/// The send window: the maximum span from a partition's oldest unacknowledged batch to its newest sent one, counting
+/// those acknowledged in between. The shard remembers this many receipts per producer, so it recognizes every retry.
 pub(crate) const BATCHES_AHEAD_MAX: u64 = 16;
 
-/// What the header of a batch has that no shard has stored.
+/// The shard's header fields in a batch that has not been stored.
 const UNSTORED: Stamp = Stamp { topic: 0, partition: 0, base_offset: 0, term: 0, raft_index: 0, log_time_ms: 0 };
 
 pub(crate) type Reply = oneshot::Sender<Result<EventReceipt, Error>>;
 
-/// Who numbers the batches of a lane.
+/// The producer ID and epoch under which sequence numbers are assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) id: u64,
     pub(crate) epoch: u32,
 }
 
-/// A sealed batch that has no final answer yet.
+/// A sealed batch without a final result.
 pub(crate) struct Batch {
-    /// Counts the batches of its lane.
+    /// The batch's position among all batches of its partition.
     number: u64,
     packed: Bytes,
     first_sequence: u64,
     count: u32,
-    /// What it takes of the producer's bytes.
+    /// The bytes that it counts against `in_flight_bytes_max`.
     pub(crate) bytes: usize,
-    /// The flush that it belongs to.
+    /// The flush generation that it belongs to.
     pub(crate) generation: u64,
-    /// For each event that wants its receipt: its index.
+    /// The index and reply channel of each event that needs a receipt.
     replies: Vec<(u32, Reply)>,
     sealed: Instant,
-    /// The request that it is out with.
+    /// The ID and send time of the request in flight, if any.
     request: Option<(u64, Instant)>,
-    /// No earlier batch was unanswered when it was sent last.
+    /// It was the oldest unacknowledged batch when it was last sent.
     was_first: bool,
-    /// The outcome of some try is not known.
+    /// An attempt had an unknown outcome, so the batch may be stored.
     unknown: bool,
-    /// The numbers in its header are no longer right.
+    /// Its header has an outdated identity or sequence, and must be rewritten before the next send.
     renumber: bool,
 }
 
 impl Batch {
-    /// Events in it.
+    /// Returns the number of events.
     pub(crate) fn count(&self) -> u32 {
         self.count
     }
 
-    /// Whether some try of it had no answer that says that it is not.
+    /// Returns whether an earlier attempt had an unknown outcome. A request that is still in flight does not count.
     pub(crate) fn may_be_stored(&self) -> bool {
         self.unknown
     }
 
-    /// Tells each event's future its receipt, or all of them the error.
-    pub(crate) fn answer(self, result: Result<Receipt, Error>) {
+    /// Resolves each event's future with its receipt or with the error.
+    pub(crate) fn answer/*=>complete*/(self, result: Result<Receipt, Error>) {
         if self.replies.is_empty() {
             return;
         }
         let result = result.map(Arc::new);
         for (index, reply) in self.replies {
-            let told = result.as_ref().map(|batch| EventReceipt::new(batch, index)).map_err(Error::clone);
-            // Nobody waits if the future was dropped.
-            let _ = reply.send(told);
+            let receipt = result.as_ref().map(|batch| EventReceipt::new(batch, index)).map_err(Error::clone);
+            // The caller may have dropped the future.
+            let _ = reply.send(receipt);
         }
     }
 }
 
-/// What a lane may do now.
+/// The sending state of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// Send what is due.
+    /// Batches are sent as they become due.
     Flowing,
-    /// Something was refused: wait for the other answers, or later batches would overtake it. Then rest until this time.
+    /// A batch was rejected. Nothing is sent until all requests in flight have responses, so that later batches cannot
+    /// overtake it. The instant is the end of the backoff that follows.
     Draining(Instant),
-    /// All is answered; send again from the first at this time.
-    Resting(Instant),
-    /// Numbers cannot go on: ask for a new identity first.
-    Unnumbered,
+    /// No request is in flight. Sending restarts from the oldest batch at this time.
+    Resting/*=>BackingOff*/(Instant),
+    /// The sequence cannot continue. A new producer identity is required.
+    Unnumbered/*=>NeedsIdentity*/,
 }
 
-/// What an answer did to its lane.
+/// The effect of an error response on a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Final: the batch is to be told and forgotten.
+    /// The batch has failed permanently, and was removed.
     Done,
-    /// It stays and will be sent again.
-    Again,
-    /// It is two now, which will be sent again: some of its events may be stored. With the flush that they belong to.
+    /// The batch stays queued.
+    Again/*=>Retry*/,
+    /// The batch was split in two, because some of its events may be acceptable. Holds their flush generation.
     Split(u64),
-    /// The producer as a whole cannot go on.
+    /// The whole producer must terminate.
     Fatal,
 }
 
-/// A partition.
-pub(crate) struct Lane {
+/// The open batch and the sealed batches of one partition.
+pub(crate) struct Lane/*=>PartitionQueue*/ {
     pub(crate) partition: u32,
     packer: Packer,
     replies: Vec<(u32, Reply)>,
     open_bytes: usize,
     opened: Instant,
     queue: VecDeque<Batch>,
-    /// The first so many of the queue have been sent since the lane last began at its head.
+    /// The number of batches at the front of `queue` that were sent since the last rewind.
     sent: usize,
     mode: Mode,
     tries: u32,
     identity: Identity,
     next_sequence: u64,
     next_number: u64,
-    /// Its partition stores what comes though numbers are missing before it: see `with_gaps`.
+    /// Whether the shard accepts sequence gaps. See `with_gaps`.
     gaps: bool,
 }
 
@@ -142,13 +144,13 @@ impl Lane {
         }
     }
 
-    /// The same for what is published with ACCEPTED. A partition stores that though numbers are missing before it, and then takes nothing
-    /// under these any more.
+    /// Configures the queue for `Ack::Accepted`. The shard then stores a batch even after a sequence gap, and never
+    /// accepts the skipped numbers afterwards.
     pub(crate) fn with_gaps(self) -> Lane {
         Lane { gaps: true, ..self }
     }
 
-    /// Packs an event, after sealing the batch that has no room for it.
+    /// Packs an event, first sealing the open batch if it is full.
     pub(crate) fn push(
         &mut self,
         event: &Event,
@@ -180,7 +182,7 @@ impl Lane {
         Ok(Pushed { bytes, wake, sealed })
     }
 
-    /// Closes the batch being packed, if there is one, and gives it its numbers. True if there was one.
+    /// Seals the open batch and assigns its sequence numbers. Returns `false` if there is no open batch.
     pub(crate) fn seal(&mut self, generation: u64, now: Instant) -> bool {
         if self.packer.is_empty() {
             return false;
@@ -195,8 +197,8 @@ impl Lane {
         true
     }
 
-    /// Queues a batch of another log as it is, under these numbers; returns the bytes that it takes. `None` if they are not
-    /// the lane's next.
+    /// Queues a batch from another log, starting at `first_sequence`, and returns its size. Returns `None` if that is
+    /// not the next sequence number.
     pub(crate) fn copy(
         &mut self,
         batch: &weft_batch::Batch,
@@ -204,11 +206,11 @@ impl Lane {
         generation: u64,
         now: Instant,
     ) -> Option<usize> {
-        // Where an earlier try of the same copy was, only its caller knows.
+        // The first batch may start anywhere, because only the caller knows where an earlier copy stopped.
         if self.next_number == 0 {
             self.next_sequence = first_sequence;
         }
-        // They say where it was, and stay.
+        // A copy's sequence numbers record its progress, so they must not be reassigned.
         self.gaps = false;
         if !self.packer.is_empty() || self.next_sequence != first_sequence {
             return None;
@@ -248,9 +250,11 @@ impl Lane {
         self.next_number += 1;
     }
 
-    /// What to send next, if anything is due. `request` is the id that it goes out with, `generation` the one
-    /// that a batch sealed for it belongs to. While an earlier batch is unanswered, events wait up to `linger`
-    /// for company; a partition with nothing out sends at once.
+    /// Returns the next batch that is due, and records it as sent with the ID `request`. A batch that this call seals
+    /// belongs to `generation`.
+    ///
+    /// While an earlier batch is unacknowledged, the open batch waits up to `linger` for more events. Otherwise it is
+    /// sent immediately.
     pub(crate) fn next(&mut self, request: u64, now: Instant, linger: Duration, generation: u64) -> Option<Next> {
         if let Mode::Resting(until) = self.mode
             && now >= until
@@ -280,7 +284,7 @@ impl Lane {
         Some(Next { packed: batch.packed.clone(), sealed })
     }
 
-    /// When `next` may have something, if nothing else happens.
+    /// Returns when the backoff or the linger time ends, so that `next` may have a batch.
     pub(crate) fn deadline(&self, linger: Duration) -> Option<Instant> {
         match self.mode {
             Mode::Resting(until) => Some(until),
@@ -289,30 +293,30 @@ impl Lane {
         }
     }
 
-    /// Whether the batch after those sent may go, too.
-    fn has_room(&self) -> bool {
+    /// Returns whether the next batch is within the send window.
+    fn has_room/*=>is_window_open*/(&self) -> bool {
         let next = self.queue.get(self.sent).map_or(self.next_number, |batch| batch.number);
         self.queue.front().is_none_or(|first| next - first.number < BATCHES_AHEAD_MAX)
     }
 
-    /// Nothing packed, nothing queued.
+    /// Returns whether no event is buffered or queued.
     pub(crate) fn is_idle(&self) -> bool {
         self.packer.is_empty() && self.queue.is_empty()
     }
 
-    /// The receipt for a request: takes its batch out.
+    /// Handles a receipt: removes and returns the request's batch.
     pub(crate) fn stored(&mut self, request: u64) -> Option<Batch> {
-        let place = self.place_of(request)?;
+        let position = self.place_of(request)?;
         self.sent -= 1;
         self.tries = 0;
-        let batch = self.queue.remove(place);
+        let batch = self.queue.remove(position);
         self.rest_if_drained();
         batch
     }
 
-    /// An error for a request. With `Done` the batch comes out, too: it will not be stored.
+    /// Handles an error response. With `Outcome::Done`, also returns the batch, which will not be stored.
     ///
-    /// `pause`: before all that is unanswered is sent again, if that might fail as before.
+    /// `pause` is the backoff before the unacknowledged batches are resent, if the error is retryable.
     pub(crate) fn refused(
         &mut self,
         request: u64,
@@ -320,19 +324,19 @@ impl Lane {
         now: Instant,
         pause: Duration,
     ) -> (Outcome, Option<Batch>) {
-        let Some(place) = self.place_of(request) else { return (Outcome::Again, None) };
-        let batch = &mut self.queue[place];
+        let Some(position) = self.place_of(request) else { return (Outcome::Again, None) };
+        let batch = &mut self.queue[position];
         batch.request = None;
         let gap = error.code() == ErrorCode::SequenceGap;
         let retry = error.retry();
-        // A topic that is gone takes nothing any more, on no partition.
+        // A fenced producer or a deleted topic affects every partition.
         if matches!(error.code(), ErrorCode::ProducerFenced | ErrorCode::UnknownTopic) {
             return (Outcome::Fatal, None);
         }
         batch.unknown |= retry == Retry::IfIdempotent;
         if gap && batch.was_first || retry == Retry::Never && !gap && batch.unknown {
-            // What came before it is gone or forgotten; or it may be stored by an earlier try, and nobody knows which
-            // number is next. The numbers cannot go on.
+            // Either the shard has lost or forgotten the preceding sequence, or an earlier attempt may have stored this
+            // batch. In both cases the next sequence number is unknown.
             self.mode = Mode::Unnumbered;
             return (Outcome::Again, None);
         }
@@ -340,7 +344,7 @@ impl Lane {
         self.mode = match self.mode {
             Mode::Flowing => Mode::Draining(if again { now + pause } else { now }),
             Mode::Draining(until) if again && !gap => Mode::Draining(until.max(now + pause)),
-            // A gap behind what was refused is there because of that, and goes with it.
+            // A gap error here only results from the earlier rejection, so it adds no backoff.
             mode => mode,
         };
         if again {
@@ -349,21 +353,21 @@ impl Lane {
             return (Outcome::Again, None);
         }
         if matches!(error.code(), ErrorCode::SchemaMismatch | ErrorCode::TooLarge)
-            && self.queue[place].count > 1
-            && let Some(generation) = self.split(place)
+            && self.queue[position].count > 1
+            && let Some(generation) = self.split(position)
         {
             self.rest_if_drained();
             return (Outcome::Split(generation), None);
         }
-        let taken = self.take(place);
+        let taken = self.take(position);
         self.rest_if_drained();
         (Outcome::Done, taken)
     }
 
-    /// Makes two of a batch that is certainly not stored, so that an event that is refused stands alone in the end. Their events
-    /// keep their numbers. `None`: it is of another log, and cannot be decompressed.
-    fn split(&mut self, place: usize) -> Option<u64> {
-        let batch = &mut self.queue[place];
+    /// Halves a batch that is certainly not stored, so that repeated splits isolate the invalid event. Events keep
+    /// their sequence numbers. Returns the flush generation, or `None` for a copied batch that cannot be decompressed.
+    fn split(&mut self, position: usize) -> Option<u64> {
+        let batch = &mut self.queue[position];
         let parsed = weft_batch::Batch::parse(batch.packed.clone()).and_then(|batch| batch.plain()).ok()?;
         let half = batch.count / 2;
         let [first, second] = [0..half, half..batch.count].map(|part| repacked(&parsed, part));
@@ -387,22 +391,23 @@ impl Lane {
         (batch.packed, batch.replies, batch.count, batch.renumber) = (first, before, half, true);
         batch.bytes /= 2;
         let generation = batch.generation;
-        self.queue.range_mut(place + 1..).for_each(|batch| batch.number += 1);
-        self.queue.insert(place + 1, later);
+        self.queue.range_mut(position + 1..).for_each(|batch| batch.number += 1);
+        self.queue.insert(position + 1, later);
         self.next_number += 1;
         self.sent += 1;
         Some(generation)
     }
 
-    /// Takes a batch out that is certainly not stored; those after it move up into its numbers, unless they are stored without it, too.
-    fn take(&mut self, place: usize) -> Option<Batch> {
-        let batch = self.queue.remove(place)?;
-        self.sent = self.sent.saturating_sub(usize::from(place < self.sent));
+    /// Removes a batch that is certainly not stored. Later batches shift down to reuse its sequence numbers, unless
+    /// gaps are allowed.
+    fn take(&mut self, position: usize) -> Option<Batch> {
+        let batch = self.queue.remove(position)?;
+        self.sent = self.sent.saturating_sub(usize::from(position < self.sent));
         if self.gaps {
             return Some(batch);
         }
         let count = u64::from(batch.count);
-        for later in self.queue.range_mut(place..) {
+        for later in self.queue.range_mut(position..) {
             later.first_sequence -= count;
             later.renumber = true;
         }
@@ -410,7 +415,7 @@ impl Lane {
         Some(batch)
     }
 
-    fn rest_if_drained(&mut self) {
+    fn rest_if_drained/*=>back_off_if_drained*/(&mut self) {
         let drained = self.queue.iter().take(self.sent).all(|batch| batch.request.is_none());
         if let Mode::Draining(until) = self.mode
             && drained
@@ -423,18 +428,20 @@ impl Lane {
         }
     }
 
-    /// Gives what is certainly not stored numbers behind all that may be.
-    fn number_on(&mut self) {
+    /// Assigns fresh sequence numbers to the batches that are certainly not stored, because later ones may have
+    /// overtaken them.
+    fn number_on/*=>assign_fresh_sequences*/(&mut self) {
         for batch in self.queue.iter_mut().filter(|batch| !batch.unknown) {
             (batch.first_sequence, batch.renumber) = (self.next_sequence, true);
             self.next_sequence += u64::from(batch.count);
         }
     }
 
-    /// Begins again at the head.
+    /// Restarts sending from the oldest batch.
     ///
-    /// A batch that was sent and not answered before it moved up may still arrive with its former numbers, from a node that stood still. If
-    /// the gap before these were filled by then, it would be stored twice. So nobody fills it: all go on under another identity.
+    /// A batch that was shifted down after an attempt with an unknown outcome can still arrive with its old sequence
+    /// numbers, from a node that had stalled. If the gap before those numbers were filled by then, it would be stored
+    /// twice. The gap is therefore left open, and the queue switches to a new identity.
     fn rewind(&mut self) {
         self.sent = 0;
         if let Some(first) = self.queue.iter().position(|batch| batch.unknown && batch.renumber) {
@@ -443,7 +450,8 @@ impl Lane {
         }
     }
 
-    /// The stream is gone: all that was out is unanswered, and begins again at the head.
+    /// Handles the loss of the stream: every batch in flight has an unknown outcome, and sending restarts from the
+    /// oldest.
     pub(crate) fn lost(&mut self) {
         for batch in self.queue.iter_mut().take(self.sent) {
             batch.unknown |= batch.request.take().is_some();
@@ -454,18 +462,18 @@ impl Lane {
         self.rewind();
     }
 
-    /// How often the lane was refused in a row.
+    /// Returns the number of retryable rejections since the last receipt.
     pub(crate) fn tries(&self) -> u32 {
         self.tries
     }
 
-    /// Whether the lane waits for a new identity. All of its batches have been answered or lost by then.
+    /// Returns whether the queue needs a new identity and has no request in flight.
     pub(crate) fn needs_identity(&self) -> bool {
         self.mode == Mode::Unnumbered && self.queue.iter().take(self.sent).all(|batch| batch.request.is_none())
     }
 
-    /// Numbers what is queued anew, from 0, and returns what must not be: under another identity a batch that may
-    /// be stored could be stored twice.
+    /// Switches to `identity` and renumbers the queue from 0. Removes and returns the batches that may be stored,
+    /// because resending them under another identity could create duplicates.
     pub(crate) fn renumber(&mut self, identity: Identity) -> Vec<Batch> {
         self.identity = identity;
         let (unknown, known): (Vec<_>, Vec<_>) = self.queue.drain(..).partition(|batch| batch.unknown);
@@ -482,8 +490,8 @@ impl Lane {
         unknown
     }
 
-    /// Takes the head out if it was sealed before `limit`, and says whether it may be stored. Then the lane needs a
-    /// new identity, because nobody knows which number is next.
+    /// Removes the oldest batch if it was sealed by `limit`, and returns whether it may be stored. If so, the next
+    /// sequence number is unknown and the queue needs a new identity.
     pub(crate) fn expire(&mut self, limit: Instant) -> Option<(Batch, bool)> {
         let head = self.queue.front()?;
         if head.sealed > limit {
@@ -502,47 +510,47 @@ impl Lane {
         self.queue.pop_front().map(|batch| (batch, true))
     }
 
-    /// When the head was sealed.
+    /// Returns when the oldest batch was sealed.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.queue.front().map(|batch| batch.sealed)
     }
 
-    /// When the oldest request that is out was sent.
+    /// Returns when the oldest request in flight was sent.
     pub(crate) fn waiting_since(&self) -> Option<Instant> {
         self.queue.iter().take(self.sent).filter_map(|batch| batch.request).map(|(_, at)| at).min()
     }
 
-    /// Takes everything out.
+    /// Removes all batches, including the open one.
     pub(crate) fn drain(&mut self, generation: u64, now: Instant) -> Vec<Batch> {
         self.seal(generation, now);
         self.sent = 0;
         self.queue.drain(..).collect()
     }
 
-    fn place_of(&self, request: u64) -> Option<usize> {
+    fn place_of/*=>index_of*/(&self, request: u64) -> Option<usize> {
         let is_it = |batch: &Batch| batch.request.is_some_and(|(id, _)| id == request);
         self.queue.iter().take(self.sent).position(is_it)
     }
 }
 
-/// What became of an event that was packed.
+/// The effect of packing one event.
 pub(crate) struct Pushed {
-    /// Bytes it takes.
+    /// The bytes that the event added.
     pub(crate) bytes: usize,
-    /// The sender should look at this lane.
+    /// Whether to wake the sender task.
     pub(crate) wake: bool,
-    /// A batch was sealed to make room.
+    /// Whether the previous batch was full and has been sealed.
     pub(crate) sealed: bool,
 }
 
-/// What to send.
+/// A batch to send.
 pub(crate) struct Next {
     pub(crate) packed: Bytes,
-    /// It was sealed just now.
+    /// Whether this call sealed it.
     pub(crate) sealed: bool,
 }
 
-/// Some events of a batch without compression as one of their own, which has no numbers yet.
+/// Packs a range of an uncompressed batch's events into a new batch, without sequence numbers.
 fn repacked(batch: &weft_batch::Batch, part: std::ops::Range<u32>) -> Bytes {
     let mut packer = Packer::new(Limits { batch_bytes: batch.bytes().len(), ..Limits::default() });
     let records = batch.records().expect("they are not compressed");
@@ -554,19 +562,19 @@ fn repacked(batch: &weft_batch::Batch, part: std::ops::Range<u32>) -> Bytes {
     }
     let packed = packer.finish(None, None).expect("each half has an event");
     let header = Header::read(&packed).expect("the packer wrote it");
-    // When delayed events are due.
+    // Before a batch is stored, `log_time_ms` holds its delivery time.
     headed(&packed, Header { log_time_ms: batch.header().log_time_ms, ..header })
 }
 
-/// The same body under a header with other numbers.
+/// Copies a batch with a different identity and sequence.
 fn renumbered(packed: &Bytes, identity: Identity, first_sequence: u64) -> Bytes {
     let header = Header::read(packed).expect("the packer wrote it");
     let producer = Some(Producer { id: identity.id, epoch: identity.epoch, first_sequence });
     headed(packed, Header { producer, ..header })
 }
 
-/// The same body under another header.
-fn headed(packed: &Bytes, header: Header) -> Bytes {
+/// Copies a batch with a different header.
+fn headed/*=>with_header*/(packed: &Bytes, header: Header) -> Bytes {
     let mut batch = BytesMut::with_capacity(packed.len());
     batch.put_slice(&header.write());
     batch.put_slice(&packed[HEADER_BYTES..]);

@@ -1,7 +1,7 @@
 //! The idempotent producer. It batches events per partition, pipelines the batches, and retries them across failovers,
 //! so that each event is stored once and in order.
 
-mod lane;
+mod lane/*=>partition_queue*/;
 mod pool;
 mod sender;
 mod single;
@@ -27,11 +27,11 @@ use self::state::{Finished, State};
 use crate::client::{Client, Clock};
 use crate::error::Error;
 
-/// The epoch that a producer's id has when it is new.
+/// The epoch of a new producer ID.
 const FIRST_SESSION: u32 = 1;
 /// How long nodes wait for groups by default.
 const HANDLED_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-/// The longest that groups are waited for.
+/// The maximum timeout for `Ack::Handled`.
 const HANDLED_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
 /// Settings of a [`Producer`]. Created by [`Client::producer`].
@@ -48,7 +48,7 @@ pub(crate) struct Settings {
     name: String,
     first_session: bool,
     ack: Ack,
-    /// With `Handled`: who is waited for, and how long.
+    /// With `Ack::Handled`, the groups to wait for and the timeout.
     groups: Vec<String>,
     handled_timeout: Duration,
     linger: Duration,
@@ -123,7 +123,7 @@ impl ProducerBuilder {
     pub fn handled(mut self, groups: &[&str], timeout: Duration) -> Self {
         self.settings.ack = Ack::Handled;
         self.settings.groups = groups.iter().map(|group| (*group).to_owned()).collect();
-        // For nodes, 0 stands for a time of their own.
+        // Nodes interpret 0 as their default timeout.
         self.settings.handled_timeout = timeout.max(Duration::from_millis(1));
         self
     }
@@ -198,7 +198,7 @@ impl ProducerBuilder {
         }
         let rng = SeededRng::new(self.client.roll());
         let keyless = self.client.roll();
-        // What groups take is no time that the batch is tried for.
+        // Time spent waiting for groups must not count against the retry timeout.
         let timeout = self.settings.timeout + self.settings.handled_timeout;
         let compression = Some(self.settings.compression).filter(|wanted| compressions.contains(&(*wanted).into()));
         let settings = Settings { timeout, compression: compression.unwrap_or_default(), ..self.settings };
@@ -220,7 +220,7 @@ impl ProducerBuilder {
     }
 }
 
-/// Asks for a producer's id and session, and how its batches may be compressed.
+/// Obtains a producer ID and epoch, and the compressions that the cluster supports.
 async fn open_identity(client: &Client, name: &str) -> Result<(Identity, Vec<i32>), Error> {
     let request = OpenProducerRequest { name: name.to_owned() };
     let opened = client
@@ -270,8 +270,8 @@ pub struct Producer {
     owner: Arc<Owner>,
 }
 
-/// Ends the sender when the last clone of the producer is gone.
-struct Owner(Arc<Shared>);
+/// Closes the producer when its last clone is dropped.
+struct Owner/*=>CloseGuard*/(Arc<Shared>);
 
 impl Drop for Owner {
     fn drop(&mut self) {
@@ -280,21 +280,21 @@ impl Drop for Owner {
     }
 }
 
-pub(crate) struct Shared {
+pub(crate) struct Shared/*=>ProducerShared*/ {
     state: Mutex<State>,
-    /// Bytes were freed.
-    room: Notify,
-    /// The sender has something to look at.
+    /// Notified when in-flight bytes are released.
+    room/*=>capacity*/: Notify,
+    /// Wakes the sender task.
     work: Notify,
-    /// Batches were answered.
+    /// Notified when batches complete.
     progress: Notify,
     clock: Clock,
     topic: Topic,
-    /// As it was opened.
+    /// The ID that the producer was opened with.
     id: u64,
-    /// How batches may be compressed.
+    /// The compressions that the cluster supports.
     compressions: Vec<i32>,
-    /// Whether the node is asked to report changes and the deletion of the topic.
+    /// Whether the node should report changes and the deletion of the topic.
     watch_settings: bool,
     /// The settings that govern packing have changed since `topic` was read.
     is_outdated: AtomicBool,
@@ -305,8 +305,8 @@ impl Shared {
         self.state.lock()
     }
 
-    /// Tells events and waiters what came of their batches.
-    fn tell(&self, finished: Finished) {
+    /// Resolves the receipt futures of finished batches, and wakes waiting callers.
+    fn tell/*=>complete*/(&self, finished: Finished) {
         for (batch, result) in finished {
             batch.answer(result);
         }
@@ -388,7 +388,7 @@ impl Producer {
         Ok(())
     }
 
-    async fn take(&self, event: Event, reply: Option<Reply>) -> Result<(), Error> {
+    async fn take/*=>enqueue*/(&self, event: Event, reply: Option<Reply>) -> Result<(), Error> {
         let shared = &self.owner.0;
         if self.room().await.push(&event, reply, (shared.clock)())? {
             shared.work.notify_one();
@@ -396,21 +396,21 @@ impl Producer {
         Ok(())
     }
 
-    /// The state, once there is room for more, or nothing to wait for.
-    async fn room(&self) -> MutexGuard<'_, State> {
+    /// Locks the state once it has capacity for more events, or the producer has terminated.
+    async fn room/*=>wait_for_capacity*/(&self) -> MutexGuard<'_, State> {
         let shared = &self.owner.0;
         loop {
-            let room = shared.room.notified();
-            tokio::pin!(room);
+            let released = shared.room.notified();
+            tokio::pin!(released);
             {
                 let state = shared.lock();
                 if state.has_room() || state.ended.is_some() {
                     return state;
                 }
-                // Under the lock, so that no answer is missed between the look and the wait.
-                room.as_mut().enable();
+                // Register under the lock, so that a notification between the check and the wait is not lost.
+                released.as_mut().enable();
             }
-            room.await;
+            released.await;
         }
     }
 
@@ -497,8 +497,8 @@ impl Future for Pending {
     type Output = Result<EventReceipt, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // The sender drops a reply only with the whole producer.
-        Pin::new(&mut self.0).poll(context).map(|told| told.unwrap_or(Err(Error::Closed)))
+        // A reply channel is dropped unused only when the whole producer is gone.
+        Pin::new(&mut self.0).poll(context).map(|result| result.unwrap_or(Err(Error::Closed)))
     }
 }
 

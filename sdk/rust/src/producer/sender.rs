@@ -18,16 +18,16 @@ use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
 
-/// Frames handed to the connection ahead of its flow control.
+/// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
-/// A stream on which a batch is unanswered for this long is given up for another node.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+/// If a batch has no response for this long, the producer fails over to another node.
+const ANSWER_TIMEOUT/*=>RESPONSE_TIMEOUT*/: Duration = Duration::from_secs(40);
 /// How long the opening of a stream may take.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often overdue batches are looked for while no node can be reached.
+/// How often to check for expired batches while no node is reachable.
 const SEARCH_TICK: Duration = Duration::from_millis(500);
 
-/// Runs until the producer is closed and everything taken is answered.
+/// Runs until the producer terminates, or is closed and all its events have completed.
 pub(super) async fn run(client: Client, shared: Arc<Shared>, settings: Settings) {
     let mut sender = Sender { client, shared, settings, last_error: None, tries: 0 };
     while let Some(connection) = sender.next_connection().await {
@@ -56,7 +56,7 @@ struct Stream {
 }
 
 impl Sender {
-    /// The next connection; fails what is overdue meanwhile. `None` when there is nothing more to do.
+    /// Waits for a connection, failing expired batches meanwhile. Returns `None` when the producer is finished.
     async fn next_connection(&mut self) -> Option<Connection> {
         loop {
             if self.is_over() {
@@ -98,7 +98,7 @@ impl Sender {
         }
     }
 
-    /// Sends and takes answers until the stream fails; `Ok` when the producer is over.
+    /// Sends batches and handles responses until the stream fails. Returns `Ok` when the producer is finished.
     async fn serve(&mut self, connection: &Connection, stream: Stream) -> Result<(), Error> {
         let Stream { requests, mut answers } = stream;
         let mut frames: VecDeque<PublishStreamRequest> = VecDeque::new();
@@ -113,7 +113,7 @@ impl Sender {
                 biased;
                 answered = answers.message() => {
                     self.answered(connection, answered?)?;
-                    // Who was told may publish again: that goes with what has waited for this answer.
+                    // Let the callers that just got receipts publish again, so that their events join the next batch.
                     tokio::task::yield_now().await;
                 }
                 slot = requests.reserve(), if !frames.is_empty() => {
@@ -132,7 +132,7 @@ impl Sender {
         }
     }
 
-    /// Moves what is due into `frames`; returns when to look again.
+    /// Moves the due batches into `frames`, and returns the next deadline.
     fn gather(&self, frames: &mut VecDeque<PublishStreamRequest>) -> Option<Instant> {
         let mut state = self.shared.lock();
         let batches = state.due(Instant::now());
@@ -141,7 +141,7 @@ impl Sender {
         answer.into_iter().chain(state.deadline()).min()
     }
 
-    fn answered(&mut self, connection: &Connection, response: Option<PublishStreamResponse>) -> Result<(), Error> {
+    fn answered/*=>handle_response*/(&mut self, connection: &Connection, response: Option<PublishStreamResponse>) -> Result<(), Error> {
         let Some(response) = response else { return Err(Error::Lost("the node ended the publish stream".into())) };
         if let Some(topic) = response.opened.and_then(|opened| opened.topic) {
             let known = &self.shared.topic;
@@ -171,7 +171,7 @@ impl Sender {
         }
     }
 
-    fn answer_timeout(&self) -> Duration {
+    fn answer_timeout/*=>response_timeout*/(&self) -> Duration {
         ANSWER_TIMEOUT + self.settings.handled_timeout
     }
 
@@ -185,11 +185,12 @@ impl Sender {
         }
     }
 
-    /// Gets a new identity for partitions whose numbers cannot go on; what may be stored under the old one fails with
-    /// an unknown outcome. Only a producer without a name can have another: a named one would fence itself.
-    async fn number_anew(&mut self) -> Result<(), Error> {
+    /// Obtains a new identity for each partition whose sequence cannot continue. Batches that may be stored under the
+    /// old one fail with an unknown outcome. A named producer terminates instead, because a new session would fence
+    /// itself.
+    async fn number_anew/*=>renew_identities*/(&mut self) -> Result<(), Error> {
         loop {
-            let Some(lane) = self.shared.lock().unnumbered() else { return Ok(()) };
+            let Some(index) = self.shared.lock().unnumbered() else { return Ok(()) };
             if !self.settings.name.is_empty() {
                 let message = "earlier events are missing: this named producer's sequence cannot continue";
                 self.end(Error::unknown(message));
@@ -197,15 +198,15 @@ impl Sender {
             }
             let (identity, _) = open_identity(&self.client, "").await?;
             let mut finished = Vec::new();
-            self.shared.lock().renumber(lane, identity, &mut finished);
+            self.shared.lock().renumber(index, identity, &mut finished);
             let unknown = finished.len();
-            tracing::warn!(partition = lane, unknown, "a new producer id: the outcome of earlier batches is unknown");
+            tracing::warn!(partition = index, unknown, "a new producer id: the outcome of earlier batches is unknown");
             self.shared.tell(finished);
         }
     }
 
-    /// Between two streams: everything unanswered begins again, elsewhere or after a pause.
-    async fn between(&mut self, connection: &Connection, error: Error) {
+    /// Handles the end of a stream: terminates the producer, or prepares to resend all unacknowledged batches.
+    async fn between/*=>handle_stream_error*/(&mut self, connection: &Connection, error: Error) {
         tracing::debug!(%error, address = %connection.address, "the publish stream ended");
         if error.retry() == Retry::Never {
             return self.end(error);
@@ -214,7 +215,7 @@ impl Sender {
         self.shared.lock().lost();
         let lost = matches!(error, Error::Lost(_));
         self.last_error = Some(error);
-        // The first time at once: another node may be as good.
+        // Retry a first lost connection immediately, because another node is probably healthy.
         if self.tries > 0 || !lost {
             tokio::time::sleep(self.client.backoff(self.tries)).await;
         }
@@ -235,7 +236,7 @@ impl Sender {
         self.shared.tell(finished);
     }
 
-    fn is_over(&self) -> bool {
+    fn is_over/*=>is_finished*/(&self) -> bool {
         let state = self.shared.lock();
         state.ended.is_some() || state.closing && state.is_idle()
     }

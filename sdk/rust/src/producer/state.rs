@@ -1,4 +1,4 @@
-//! All partitions of a producer and what is counted over them.
+//! The producer's state across all partitions: routing, memory accounting, flushes and counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,41 +13,41 @@ use super::lane::{Batch, Identity, Lane, Outcome, Reply};
 use super::{Published, Settings};
 use crate::error::{Error, ErrorCode};
 
-/// Before a refused batch is sent again.
+/// The delay before a rejected batch is resent.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(10), Duration::from_millis(100));
-/// However long a node says that it has no room: that may change, as a quota does that is raised.
-const REST_MAX: Duration = Duration::from_secs(5);
+/// Caps a node's `retry_after_ms`, because the cause can end sooner, for example if a quota is raised.
+const REST_MAX/*=>RETRY_AFTER_MAX*/: Duration = Duration::from_secs(5);
 
-/// Batches that have their final answer. They are told after the lock is released.
+/// Batches with their final results. Their futures are resolved after the lock is released.
 pub(crate) type Finished = Vec<(Batch, Result<Receipt, Error>)>;
 
-pub(crate) struct State {
-    lanes: Vec<Lane>,
-    /// Lanes with anything packed or queued.
+pub(crate) struct State/*=>ProducerState*/ {
+    queues: Vec<Lane>,
+    /// The partitions that have buffered or queued events.
     active: BTreeSet<usize>,
-    /// Request id to lane.
-    out: BTreeMap<u64, usize>,
+    /// The partition of each request in flight, by request ID.
+    out/*=>in_flight*/: BTreeMap<u64, usize>,
     next_request: u64,
-    /// Where events without a key go until a batch is full.
+    /// The partition that receives keyless events until its batch is full.
     keyless: usize,
     /// Whether the topic has a deduplication window.
     deduplicates: bool,
     partitioner: crate::Partitioner,
-    /// Bytes taken and not answered.
+    /// Bytes of the events that have not completed.
     bytes: usize,
-    /// The present flush; and how many batches of each are unanswered.
+    /// The current flush generation, and the number of incomplete batches in each generation.
     generation: u64,
     unanswered: BTreeMap<u64, usize>,
     counts: Published,
     first_error: Option<Error>,
-    /// Why a batch was to be sent again, since the last receipt.
+    /// The latest error that caused a retry, until the next receipt.
     waits_for: Option<Error>,
-    /// Why the node that the stream is to is of no use: what it could not do for long another may.
-    elsewhere: Option<Error>,
-    /// It takes batches of another log. Their numbers say where they were there, so none may move up into those of one that failed:
-    /// whoever begins the copy again would leave out events, and store others twice.
+    /// Set if the connected node could not reach a shard leader, so another node should be tried.
+    elsewhere/*=>failover_reason*/: Option<Error>,
+    /// Whether the producer copies batches from another log. Their sequence numbers record the copy's progress, so no
+    /// batch may shift into the numbers of a failed one: a resumed copy would skip some events and duplicate others.
     copies: bool,
-    /// No more events are taken.
+    /// No more events are accepted.
     pub(crate) closing: bool,
     /// Why the producer has ended.
     pub(crate) ended: Option<Error>,
@@ -63,16 +63,16 @@ impl State {
         let compression = settings.compression;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
         let now = Instant::now();
-        let lane = |index| match Lane::new(index, limits, identity, now) {
-            lane if settings.ack == Ack::Accepted => lane.with_gaps(),
-            lane => lane,
+        let queue = |index| match Lane::new(index, limits, identity, now) {
+            queue if settings.ack == Ack::Accepted => queue.with_gaps(),
+            queue => queue,
         };
-        let lanes: Vec<Lane> = (0..topic.partitions).map(lane).collect();
+        let queues: Vec<Lane> = (0..topic.partitions).map(queue).collect();
         State {
-            keyless: usize::try_from(keyless % lanes.len() as u64).expect("below the number of lanes"),
+            keyless: usize::try_from(keyless % queues.len() as u64).expect("below the number of queues"),
             deduplicates: ids_alone,
             partitioner: topic.partitioner(),
-            lanes,
+            queues,
             active: BTreeSet::new(),
             out: BTreeMap::new(),
             next_request: 1,
@@ -91,12 +91,12 @@ impl State {
         }
     }
 
-    /// Whether there is room for an event, or nothing to wait for.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Returns whether the in-flight bytes are below their limit.
+    pub(crate) fn has_room/*=>has_capacity*/(&self) -> bool {
         self.bytes < self.settings.in_flight_bytes_max
     }
 
-    /// Packs an event into its partition; true if the sender has to look.
+    /// Packs an event into its partition. Returns whether to wake the sender task.
     pub(crate) fn push(&mut self, event: &Event, reply: Option<Reply>, now_ms: i64) -> Result<bool, Error> {
         if let Some(error) = &self.ended {
             return Err(error.clone());
@@ -104,14 +104,14 @@ impl State {
         if self.closing {
             return Err(Error::Closed);
         }
-        let partitions = u32::try_from(self.lanes.len()).expect("made from a u32");
+        let partitions = u32::try_from(self.queues.len()).expect("made from a u32");
         let required = hashing::required_partition(event, self.partitioner, partitions, self.deduplicates);
         let index = required.map_or(self.keyless, |partition| partition as usize);
         let pushed =
-            self.lanes[index].push(event, reply, now_ms, self.generation).map_err(|error| unpackable(&error))?;
+            self.queues[index].push(event, reply, now_ms, self.generation).map_err(|error| unpackable(&error))?;
         self.note_sealed(usize::from(pushed.sealed));
         if required.is_none() && pushed.sealed {
-            self.keyless = (index + 1) % self.lanes.len();
+            self.keyless = (index + 1) % self.queues.len();
         }
         self.bytes += pushed.bytes;
         if pushed.wake {
@@ -120,7 +120,7 @@ impl State {
         Ok(pushed.wake)
     }
 
-    /// Takes a batch of another log for a partition, under these numbers.
+    /// Queues a batch from another log, starting at `first_sequence`.
     pub(crate) fn copy(&mut self, partition: u32, first_sequence: u64, batch: &weft_batch::Batch) -> Result<(), Error> {
         if let Some(error) = &self.ended {
             return Err(error.clone());
@@ -129,9 +129,9 @@ impl State {
             return Err(Error::Closed);
         }
         let index = partition as usize;
-        let lane = self.lanes.get_mut(index);
-        let lane = lane.ok_or_else(|| Error::invalid(format!("the topic has no partition {partition}")))?;
-        let bytes = lane.copy(batch, first_sequence, self.generation, Instant::now()).ok_or_else(|| {
+        let queue = self.queues.get_mut(index);
+        let queue = queue.ok_or_else(|| Error::invalid(format!("the topic has no partition {partition}")))?;
+        let bytes = queue.copy(batch, first_sequence, self.generation, Instant::now()).ok_or_else(|| {
             Error::invalid(format!("{first_sequence} is not the next sequence number of partition {partition}"))
         })?;
         self.copies = true;
@@ -147,29 +147,29 @@ impl State {
         }
     }
 
-    /// Seals all that is packed; what was taken up to now belongs to the generation returned.
+    /// Seals all open batches and starts a new flush generation. Returns the generation that ended.
     pub(crate) fn seal_all(&mut self) -> u64 {
         let now = Instant::now();
         let mut sealed = 0;
         for index in &self.active {
-            sealed += usize::from(self.lanes[*index].seal(self.generation, now));
+            sealed += usize::from(self.queues[*index].seal(self.generation, now));
         }
         self.note_sealed(sealed);
         self.generation += 1;
         self.generation - 1
     }
 
-    /// Whether everything up to a generation is answered.
-    pub(crate) fn answered(&self, generation: u64) -> bool {
+    /// Returns whether every batch up to and including `generation` has completed.
+    pub(crate) fn answered/*=>is_flushed*/(&self, generation: u64) -> bool {
         self.unanswered.first_key_value().is_none_or(|(first, _)| *first > generation)
     }
 
-    /// Nothing is packed, queued or out.
+    /// Returns whether no event is buffered, queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.active.is_empty()
     }
 
-    /// The counts, and the first error since the last call.
+    /// Returns the first error since the last call, or else the counts.
     pub(crate) fn report(&mut self) -> Result<Published, Error> {
         match self.first_error.take() {
             None => Ok(self.counts),
@@ -177,12 +177,12 @@ impl State {
         }
     }
 
-    /// What was answered so far.
+    /// Returns the counts of completed events.
     pub(crate) fn counts(&self) -> Published {
         self.counts
     }
 
-    /// Why nothing is stored at present, if so.
+    /// Returns the error that is currently causing retries.
     pub(crate) fn waits_for(&self) -> Option<Error> {
         self.waits_for.clone()
     }
@@ -197,10 +197,10 @@ impl State {
         let mut batches = Vec::new();
         let active: Vec<usize> = self.active.iter().copied().collect();
         for index in active {
-            let lane = &mut self.lanes[index];
-            let partition = lane.partition;
+            let queue = &mut self.queues[index];
+            let partition = queue.partition;
             let mut sealed = 0;
-            while let Some(next) = lane.next(self.next_request, now, self.settings.linger, self.generation) {
+            while let Some(next) = queue.next(self.next_request, now, self.settings.linger, self.generation) {
                 sealed += usize::from(next.sealed);
                 self.out.insert(self.next_request, index);
                 batches.push(PublishBatch { request_id: self.next_request, partition, packed: next.packed });
@@ -211,29 +211,30 @@ impl State {
         batches
     }
 
-    /// When to look again, if nothing else happens. A batch that is due and cannot go is no reason.
+    /// Returns the next linger, backoff or expiry deadline. Batches that are blocked by the send window have only the
+    /// last.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let timeout = self.settings.timeout;
-        let lanes = || self.active.iter().map(|index| &self.lanes[*index]);
-        let send = lanes().filter_map(|lane| lane.deadline(self.settings.linger)).min();
-        let expire = lanes().filter_map(Lane::oldest).min().map(|sealed| sealed + timeout);
+        let queues = || self.active.iter().map(|index| &self.queues[*index]);
+        let send = queues().filter_map(|queue| queue.deadline(self.settings.linger)).min();
+        let expire = queues().filter_map(Lane::oldest).min().map(|sealed| sealed + timeout);
         send.into_iter().chain(expire).min()
     }
 
     /// When the oldest unanswered request was sent.
     pub(crate) fn waiting_since(&self) -> Option<Instant> {
-        self.active.iter().filter_map(|index| self.lanes[*index].waiting_since()).min()
+        self.active.iter().filter_map(|index| self.queues[*index].waiting_since()).min()
     }
 
-    /// Takes one answer.
-    pub(crate) fn answer(&mut self, answer: PublishAnswer, finished: &mut Finished) {
+    /// Handles the response to one batch.
+    pub(crate) fn answer/*=>handle_answer*/(&mut self, answer: PublishAnswer, finished: &mut Finished) {
         let Some(index) = self.out.remove(&answer.request_id) else { return };
-        let lane = &mut self.lanes[index];
+        let queue = &mut self.queues[index];
         let mut rest = Duration::ZERO;
         let error = match answer.result {
             Some(Answered::Receipt(receipt)) => {
                 self.waits_for = None;
-                if let Some(batch) = lane.stored(answer.request_id) {
+                if let Some(batch) = queue.stored(answer.request_id) {
                     self.finish(index, batch, Ok(receipt), finished);
                 }
                 return;
@@ -244,8 +245,8 @@ impl State {
             }
             None => Error::unknown("the node sent an empty response"),
         };
-        let pause = BACKOFF.pause(lane.tries(), self.rng.roll()).max(rest);
-        match lane.refused(answer.request_id, &error, Instant::now(), pause) {
+        let pause = BACKOFF.pause(queue.tries(), self.rng.roll()).max(rest);
+        match queue.refused(answer.request_id, &error, Instant::now(), pause) {
             (Outcome::Fatal, _) => self.end(error, finished),
             (Outcome::Done, Some(batch)) => self.fail(index, batch, error, finished),
             // Half a batch would be stored.
@@ -261,31 +262,31 @@ impl State {
         }
     }
 
-    /// Why the producer should go on at another node, if it should.
-    pub(crate) fn elsewhere(&mut self) -> Option<Error> {
+    /// Takes the reason to fail over to another node, if there is one.
+    pub(crate) fn elsewhere/*=>take_failover_reason*/(&mut self) -> Option<Error> {
         self.elsewhere.take()
     }
 
-    /// The stream is lost; everything unanswered begins again.
+    /// Handles the loss of the stream. All unacknowledged batches will be resent.
     pub(crate) fn lost(&mut self) {
         self.out.clear();
         for index in &self.active {
-            self.lanes[*index].lost();
+            self.queues[*index].lost();
         }
     }
 
-    /// Fails what has been tried for too long.
+    /// Fails the batches that have exceeded the producer's timeout.
     pub(crate) fn expire(&mut self, now: Instant, last: Option<&Error>, finished: &mut Finished) {
         let Some(limit) = now.checked_sub(self.settings.timeout) else { return };
         let active: Vec<usize> = self.active.iter().copied().collect();
         for index in active {
-            while let Some((batch, unknown)) = self.lanes[index].expire(limit) {
+            while let Some((batch, unknown)) = self.queues[index].expire(limit) {
                 let why = self.waits_for.as_ref().or(last);
-                let message = why.map_or_else(|| "no answer".into(), Error::to_string);
+                let message = why.map_or_else(|| "no response".into(), Error::to_string);
                 let message = format!("gave up after {:?}: {message}", self.settings.timeout);
                 let error = match why {
                     _ if unknown => Error::unknown(message),
-                    // What nodes say is told under their code: a full disk is no lost connection.
+                    // Keep the node's error code, so that a full disk is not reported as a lost connection.
                     Some(Error::Refused { code, retry, owner, .. }) => {
                         Error::Refused { code: *code, message: message.into(), retry: *retry, owner: *owner }
                     }
@@ -296,7 +297,7 @@ impl State {
         }
     }
 
-    /// Tells that a batch will not be tried again. A copy ends with it.
+    /// Fails a batch permanently. This terminates a copying producer.
     fn fail(&mut self, index: usize, batch: Batch, error: Error, finished: &mut Finished) {
         self.finish(index, batch, Err(error.clone()), finished);
         if self.copies {
@@ -304,14 +305,15 @@ impl State {
         }
     }
 
-    /// A lane whose numbers cannot go on.
-    pub(crate) fn unnumbered(&self) -> Option<usize> {
-        self.active.iter().copied().find(|index| self.lanes[*index].needs_identity())
+    /// Finds a partition that needs a new identity.
+    pub(crate) fn unnumbered/*=>needing_identity*/(&self) -> Option<usize> {
+        self.active.iter().copied().find(|index| self.queues[*index].needs_identity())
     }
 
-    /// Goes on under another identity. What may be stored under the former one ends here with an unknown outcome.
+    /// Switches a partition to a new identity. Batches that may be stored under the old one fail with an unknown
+    /// outcome.
     pub(crate) fn renumber(&mut self, index: usize, identity: Identity, finished: &mut Finished) {
-        for batch in self.lanes[index].renumber(identity) {
+        for batch in self.queues[index].renumber(identity) {
             let error = Error::unknown("it may be stored, and its producer's sequence cannot continue");
             self.finish(index, batch, Err(error), finished);
         }
@@ -323,7 +325,7 @@ impl State {
         self.out.clear();
         let now = Instant::now();
         for index in std::mem::take(&mut self.active) {
-            let batches = self.lanes[index].drain(self.generation, now);
+            let batches = self.queues[index].drain(self.generation, now);
             for batch in batches {
                 let error = match batch.may_be_stored() {
                     true => Error::unknown(format!("it may be stored: {error}")),
@@ -364,21 +366,21 @@ impl State {
         }
     }
 
-    /// A lane with nothing to do is passed over, unless it still waits for an identity.
+    /// Deactivates an idle partition, unless it still needs an identity.
     fn retire(&mut self, index: usize) {
-        if self.lanes[index].is_idle() && !self.lanes[index].needs_identity() {
+        if self.queues[index].is_idle() && !self.queues[index].needs_identity() {
             self.active.remove(&index);
         }
     }
 }
 
-/// Whether a node has said that it tried for long and did not come to the owner. A full disk or queue is the owner's word,
-/// and the same through any node.
-fn gave_up(error: &Error) -> bool {
+/// Returns whether the node failed to reach the shard leader, so that another node might succeed. Errors such as a full
+/// disk or queue come from the leader, and are the same through any node.
+fn gave_up/*=>is_leader_unreachable*/(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::NotReady | ErrorCode::NoOwner | ErrorCode::OutcomeUnknown | ErrorCode::Deadline)
 }
 
-/// An event that can never be packed.
+/// Converts the error of an event that can never be packed.
 fn unpackable(error: &BatchError) -> Error {
     match error {
         // A maximum of 0 means that a flag contradicts its field.
@@ -440,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_rests_for_as_long_as_the_node_says() {
+    fn overloaded_batch_waits_for_retry_after() {
         for (retry_after_ms, rest) in [(3_000, Duration::from_secs(3)), (90_000, REST_MAX)] {
             let mut state = copying();
             let mut finished = Finished::new();
@@ -460,11 +462,11 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_ends_with_the_first_batch_that_is_given_up() {
+    fn a_copy_ends_with_the_first_batch_that_times_out() {
         let mut state = copying();
         let mut finished = Finished::new();
         state.expire(Instant::now() + TIMEOUT, None, &mut finished);
         assert!(state.ended.is_some() && state.is_idle());
-        assert_eq!(finished.len(), 3, "each is told once");
+        assert_eq!(finished.len(), 3, "each batch completes once");
     }
 }

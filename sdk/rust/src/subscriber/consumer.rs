@@ -16,7 +16,7 @@ use super::leases::Leases;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
 
-/// The longest result of an ack.
+/// Maximum size of the result in an ack.
 const RESULT_BYTES_MAX: usize = 4 << 10;
 
 /// A member of a consumer group. Created by [`ConsumerBuilder::open`](crate::ConsumerBuilder::open) or
@@ -52,12 +52,12 @@ pub struct Consumer {
     streams: Vec<Arc<Shared>>,
 }
 
-pub(super) struct Shared {
+pub(super) struct Shared/*=>ConsumerShared*/ {
     topic: String,
     state: Mutex<State>,
-    /// Deliveries came, a session or epoch ended, acks were answered, or the consumer ended.
-    pub(super) news: Notify,
-    /// The consumer's stream has something to send.
+    /// Notified when deliveries or ack responses arrive, or when a session, an epoch or the consumer ends.
+    pub(super) news/*=>changed*/: Notify,
+    /// Wakes the stream task, which has frames to send.
     pub(super) work: Notify,
 }
 
@@ -66,7 +66,7 @@ impl Shared {
         self.state.lock()
     }
 
-    /// Waits until `look` finds something, looking again at all news.
+    /// Waits until `look` returns a value, calling it again after every state change.
     async fn wait<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let news = self.news.notified();
@@ -148,7 +148,7 @@ impl Consumer {
     pub async fn close(self) -> Result<(), Error> {
         self.flush_acks().await?;
         self.leave();
-        // A connection that is lost on the way out is a leave, too.
+        // A connection that is lost while leaving also removes the consumer from the group.
         for shared in &self.streams {
             shared.wait(|state| state.ended.is_some().then_some(())).await;
         }
@@ -212,19 +212,19 @@ impl Delivery {
 /// Only the first ack, nack or park of a delivery has an effect.
 #[derive(Clone)]
 pub struct Handle {
-    ticket: Arc<Ticket>,
+    ticket/*=>delivery*/: Arc<Ticket>,
 }
 
-struct Ticket {
+struct Ticket/*=>DeliveryState*/ {
     shared: Arc<Shared>,
     session: u64,
-    place: Place,
+    place/*=>id*/: Place,
     attempt: u32,
     settled: AtomicBool,
 }
 
 impl Ticket {
-    /// True for the first who acks or nacks.
+    /// Returns `true` only for the first ack or nack.
     fn claim(&self) -> bool {
         !self.settled.swap(true, Ordering::Relaxed)
     }

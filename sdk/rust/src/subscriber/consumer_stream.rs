@@ -20,17 +20,17 @@ use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
 use crate::manager::Connection;
 
-/// Frames handed to the connection ahead of its flow control.
+/// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
-/// How long acks are gathered while an earlier ack frame is unanswered.
-const GATHER: Duration = Duration::from_millis(2);
-/// Before acks that were refused for the moment are sent again.
+/// How long acks are batched while an earlier ack frame is in flight.
+const GATHER/*=>ACK_LINGER*/: Duration = Duration::from_millis(2);
+/// The delay before acks are resent after a retryable rejection.
 const ACK_PAUSE: Duration = Duration::from_millis(50);
-/// How often a consumer that finds no node looks whether it is to go on.
+/// How often a consumer without a connection checks whether it should stop.
 const SEARCH_TICK: Duration = Duration::from_secs(5);
-/// How long a consumer that has never been joined is tried.
+/// How long the initial join is retried.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a consumer that is closing waits for the answers to its last acks, and for its group to have let it go.
+/// How long a closing consumer waits for its last acks to be confirmed and for the node to end the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the consumer is closed and its acks are answered.
@@ -65,13 +65,13 @@ struct ConsumerStream {
 }
 
 struct Stream {
-    /// `None` when the consumer has left: the node ends the stream then.
+    /// `None` once the consumer has left, which makes the node end the stream.
     requests: Option<mpsc::Sender<SubscribeRequest>>,
     responses: Streaming<SubscribeResponse>,
 }
 
 impl ConsumerStream {
-    /// Joins the group at a node; `opened` is its first word.
+    /// Joins the group through a node, and waits for its `opened` frame.
     async fn join(&mut self, connection: &Connection) -> Result<Stream, Error> {
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
         let first = requests.try_send(SubscribeRequest { frame: Some(Request::Open(self.open.clone())) });
@@ -99,11 +99,11 @@ impl ConsumerStream {
         Ok(Stream { requests: Some(requests), responses })
     }
 
-    /// Takes deliveries and sends acks until the stream fails; `Ok` when the consumer is closed.
+    /// Receives deliveries and sends acks until the stream fails. Returns `Ok` when the consumer is closed.
     async fn serve(&mut self, stream: Stream) -> Result<(), Error> {
         let Stream { mut requests, mut responses } = stream;
         let mut frames: VecDeque<SubscribeRequest> = VecDeque::new();
-        // While set, no new frames are gathered before it.
+        // No new frames are built before this time.
         let mut gather_until: Option<Instant> = None;
         let mut closing_since: Option<Instant> = None;
         loop {
@@ -130,7 +130,7 @@ impl ConsumerStream {
                 state.leases.as_ref().and_then(Leases::next_extension)
             };
             let close_check = closing_since.map(|since| since + CLOSE_TIMEOUT);
-            // While no frame leaves there is nothing to gather for: a time that is over would wake us for ever.
+            // Ignore this deadline while no frame can be built. Once it has passed, it would cause a busy loop.
             let gather = gather_until.filter(|_| frames.len() < FRAMES_AHEAD && requests.is_some());
             let wake = gather.into_iter().chain(close_check).chain(next_extension).min();
             tokio::select! {
@@ -159,7 +159,7 @@ impl ConsumerStream {
         }
     }
 
-    /// True if acks were refused for the moment.
+    /// Handles one response. Returns `true` if acks were rejected and must be retried.
     fn received(&self, response: Option<SubscribeResponse>) -> Result<bool, Error> {
         let Some(response) = response else { return Err(Error::Lost("the node ended the subscription".into())) };
         let mut state = self.shared.lock();
@@ -176,8 +176,8 @@ impl ConsumerStream {
         Ok(false)
     }
 
-    /// Between two streams: everything given out is void. False if the consumer ends here.
-    async fn between(&mut self, error: Error, connection: Option<Connection>) -> bool {
+    /// Handles the end of a stream: voids its deliveries and backs off. Returns `false` if the consumer terminates.
+    async fn between/*=>handle_stream_error*/(&mut self, error: Error, connection: Option<Connection>) -> bool {
         let (opened, closing) = {
             let state = self.shared.lock();
             (state.opened, state.closing)
@@ -204,7 +204,7 @@ impl ConsumerStream {
     }
 }
 
-/// Room for a frame. Of no use once the requests are over.
+/// Reserves a slot for a frame. Never completes once the request stream is closed.
 async fn reserve(
     requests: Option<&mpsc::Sender<SubscribeRequest>>,
 ) -> Result<mpsc::Permit<'_, SubscribeRequest>, mpsc::error::SendError<()>> {

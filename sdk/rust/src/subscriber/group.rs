@@ -1,4 +1,4 @@
-//! What a consumer of a group knows: deliveries to handle, acks to send, credit to give back. No I/O.
+//! The state of a group consumer: buffered deliveries, pending acks and nacks, and credit to return. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,16 +12,16 @@ use weft_proto::v1::{AckAnswer, AckFrame, Delivery, EpochFrame, ExtendFrame, Nac
 use super::leases::Leases;
 use crate::error::{Error, ErrorCode, Retry};
 
-/// Events in flight unless said otherwise.
+/// The default prefetch limit, in events.
 pub(super) const CREDIT: u64 = 256;
-/// Ack frames that may be unanswered; more acks are gathered meanwhile.
+/// Maximum number of ack frames in flight. Further acks are batched meanwhile.
 const ACK_FRAMES_OUT_MAX: usize = 4;
-/// Ranges of one ack frame.
+/// Maximum number of ranges in one frame.
 const RANGES_MAX: usize = 4_096;
 
-/// One event of one dispatch.
+/// Identifies an event within one epoch and dispatch of its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Place/*=>DeliveryId*/ {
     pub(super) partition: u32,
     pub(super) epoch: u64,
     pub(super) dispatch: u32,
@@ -37,40 +37,40 @@ impl Place {
 
 pub(super) type Confirm = oneshot::Sender<Result<(), Error>>;
 
-/// Acks that travel together.
+/// A set of acks that are pending, or were sent in one frame.
 #[derive(Default)]
 struct Acks {
-    /// Places, each with those who wait for its answer.
-    places: BTreeMap<Place, Vec<Confirm>>,
-    /// Those of them that were sent before, and may have been committed then.
+    /// The acked deliveries, each with the callers that wait for its confirmation.
+    places/*=>deliveries*/: BTreeMap<Place, Vec<Confirm>>,
+    /// The acks that were sent before, and may already be committed.
     resent: BTreeSet<Place>,
-    /// What is said of some, for publishers that wait.
+    /// The results attached to acks, for publishers that wait with `Ack::Handled`.
     results: BTreeMap<Place, Bytes>,
 }
 
-/// What is to become of events that were not handled.
+/// The kind of a nack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
-    Again { delay_ms: u32, reason: String },
+pub(super) enum Verdict/*=>NackKind*/ {
+    Again/*=>Redeliver*/ { delay_ms: u32, reason: String },
     Park { reason: String },
 }
 
-pub(super) struct State {
+pub(super) struct State/*=>ConsumerState*/ {
     credit: u64,
-    /// Came in and not yet taken by the application, with the session they came in.
+    /// Deliveries that the application has not taken yet, each with its session.
     queue: VecDeque<(u64, Delivery)>,
-    /// Given out and not settled, of the present session.
+    /// The epoch of each unsettled delivery of the current session, by partition and offset.
     open: BTreeMap<(u32, u64), u64>,
     /// The newest epoch seen of each partition.
     epochs: BTreeMap<u32, u64>,
-    /// Counts the streams; deliveries of an earlier one are void.
+    /// Incremented for each stream. Deliveries of an earlier session are void.
     session: u64,
     acks: Acks,
     nacks: BTreeMap<Verdict, Vec<Place>>,
     extends: Vec<Place>,
-    out: BTreeMap<u64, Acks>,
+    out/*=>acks_in_flight*/: BTreeMap<u64, Acks>,
     next_request: u64,
-    /// Credit to give back.
+    /// Credit to return to the node.
     credit_due: u64,
     /// Present if ack deadlines are extended automatically.
     pub(super) leases: Option<Leases>,
@@ -100,7 +100,7 @@ impl State {
         }
     }
 
-    /// A new stream begins: what the last one gave out is void, its unanswered acks are sent again.
+    /// Starts a new session. The previous stream's deliveries become void, and its unconfirmed acks are resent.
     pub(super) fn begin(&mut self) {
         self.session += 1;
         self.queue.clear();
@@ -117,7 +117,7 @@ impl State {
         }
     }
 
-    /// Takes deliveries in; those of an epoch that is over are dropped.
+    /// Buffers deliveries, dropping those of an outdated epoch.
     pub(super) fn deliver(&mut self, deliveries: Vec<Delivery>) {
         for delivery in deliveries {
             let newest = self.epochs.entry(delivery.partition).or_default();
@@ -132,7 +132,7 @@ impl State {
                 let stale = leases.insert(Place::of(&delivery), delivery.attempt, Instant::now());
                 self.discard(stale);
             }
-            // Given out again in the same session: the first one's credit is free.
+            // A redelivery within the session replaces the earlier delivery, and frees its credit.
             if self.open.insert((delivery.partition, delivery.offset), delivery.epoch).is_some() {
                 self.credit_due += 1;
             }
@@ -140,7 +140,7 @@ impl State {
         }
     }
 
-    /// A newer epoch acts: older deliveries of the partition are void.
+    /// Records a partition's epoch, which voids its deliveries from older epochs.
     pub(super) fn epoch(&mut self, frame: EpochFrame) {
         let newest = self.epochs.entry(frame.partition).or_default();
         *newest = frame.epoch.max(*newest);
@@ -158,8 +158,8 @@ impl State {
     fn discard(&mut self, stale: Vec<Place>) {
         let Some(leases) = self.leases.as_ref().filter(|_| !stale.is_empty()) else { return };
         self.queue.retain(|(_, delivery)| leases.holds(Place::of(delivery), delivery.attempt));
-        for place in stale {
-            self.settle(self.session, place);
+        for id in stale {
+            self.settle(self.session, id);
         }
     }
 
@@ -180,8 +180,8 @@ impl State {
     }
 
     /// Stops extending a delivery. Returns `false` if it had lost its lease, in which case it is already settled.
-    pub(super) fn release(&mut self, session: u64, place: Place, attempt: u32) -> bool {
-        session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(place, attempt))
+    pub(super) fn release(&mut self, session: u64, id: Place, attempt: u32) -> bool {
+        session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(id, attempt))
     }
 
     /// The next delivery for the application, with its session.
@@ -190,60 +190,61 @@ impl State {
     }
 
     /// Whether a delivery may still be handled.
-    pub(super) fn is_valid(&self, session: u64, place: Place) -> bool {
-        let newest = self.epochs.get(&place.partition).copied().unwrap_or(0);
-        session == self.session && place.epoch >= newest && self.ended.is_none()
+    pub(super) fn is_valid(&self, session: u64, id: Place) -> bool {
+        let newest = self.epochs.get(&id.partition).copied().unwrap_or(0);
+        session == self.session && id.epoch >= newest && self.ended.is_none()
     }
 
-    /// Gives a delivery's credit back, once.
-    pub(super) fn settle(&mut self, session: u64, place: Place) {
+    /// Returns a delivery's credit, at most once.
+    pub(super) fn settle(&mut self, session: u64, id: Place) {
         if session != self.session {
             return;
         }
-        let key = (place.partition, place.offset);
-        if self.open.get(&key) == Some(&place.epoch) {
+        let key = (id.partition, id.offset);
+        if self.open.get(&key) == Some(&id.epoch) {
             self.open.remove(&key);
             self.credit_due += 1;
         }
     }
 
-    /// Notes an ack. It is sent even if the session is over: the event was handled.
-    pub(super) fn ack(&mut self, place: Place, result: Bytes, confirm: Option<Confirm>) {
+    /// Queues an ack. It is sent even if its session has ended, because the event was handled.
+    pub(super) fn ack(&mut self, id: Place, result: Bytes, confirm: Option<Confirm>) {
         if let Some(error) = &self.ended {
             if let Some(confirm) = confirm {
                 let _ = confirm.send(Err(error.clone()));
             }
             return;
         }
-        self.acks.places.entry(place).or_default().extend(confirm);
+        self.acks.places.entry(id).or_default().extend(confirm);
         if !result.is_empty() {
-            self.acks.results.insert(place, result);
+            self.acks.results.insert(id, result);
         }
     }
 
-    pub(super) fn nack(&mut self, session: u64, place: Place, verdict: Verdict) {
-        if self.is_valid(session, place) {
-            self.nacks.entry(verdict).or_default().push(place);
+    pub(super) fn nack(&mut self, session: u64, id: Place, verdict: Verdict) {
+        if self.is_valid(session, id) {
+            self.nacks.entry(verdict).or_default().push(id);
         }
     }
 
-    pub(super) fn extend(&mut self, session: u64, place: Place) {
-        if self.is_valid(session, place) {
-            self.extends.push(place);
+    pub(super) fn extend(&mut self, session: u64, id: Place) {
+        if self.is_valid(session, id) {
+            self.extends.push(id);
         }
     }
 
-    /// Whether acks wait to be sent or answered.
+    /// Returns whether any ack is unsent or unconfirmed.
     pub(super) fn has_acks(&self) -> bool {
         !self.acks.places.is_empty() || !self.out.is_empty()
     }
 
-    /// Whether the node has been told all, and has answered.
+    /// Returns whether all nacks are sent and all acks are confirmed.
     pub(super) fn is_settled(&self) -> bool {
         !self.has_acks() && self.nacks.is_empty()
     }
 
-    /// True while gathering a little longer costs nothing: an ack frame is out already.
+    /// Returns whether acks may be batched for longer: a frame is already in flight, and the consumer is not short of
+    /// credit.
     pub(super) fn may_gather(&self) -> bool {
         !self.out.is_empty() && self.credit_due < self.credit / 2 && self.acks.places.len() < RANGES_MAX
     }
@@ -251,19 +252,19 @@ impl State {
     /// The frames to send now.
     pub(super) fn frames(&mut self) -> Vec<Frame> {
         let mut frames = Vec::new();
-        for (verdict, mut places) in std::mem::take(&mut self.nacks) {
-            places.sort_unstable();
-            let ranges = ranges(places.into_iter());
+        for (verdict, mut ids) in std::mem::take(&mut self.nacks) {
+            ids.sort_unstable();
+            let ranges = ranges(ids.into_iter());
             frames.push(Frame::Nack(match verdict {
                 Verdict::Again { delay_ms, reason } => NackFrame { ranges, delay_ms, reason, ..NackFrame::default() },
                 Verdict::Park { reason } => NackFrame { ranges, park: true, reason, ..NackFrame::default() },
             }));
         }
         if !self.extends.is_empty() {
-            let mut places = std::mem::take(&mut self.extends);
-            places.sort_unstable();
-            let extend = |places: &[Place]| Frame::Extend(ExtendFrame { ranges: ranges(places.iter().copied()) });
-            frames.extend(places.chunks(RANGES_MAX).map(extend));
+            let mut ids = std::mem::take(&mut self.extends);
+            ids.sort_unstable();
+            let extend = |ids: &[Place]| Frame::Extend(ExtendFrame { ranges: ranges(ids.iter().copied()) });
+            frames.extend(ids.chunks(RANGES_MAX).map(extend));
         }
         while !self.acks.places.is_empty() && self.out.len() < ACK_FRAMES_OUT_MAX {
             let acks = self.acks.next(RANGES_MAX);
@@ -278,15 +279,15 @@ impl State {
             }));
             self.out.insert(request_id, acks);
         }
-        // Credit after acks, so that the owner knows what is handled before it gives out more.
+        // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
         if self.credit_due > 0 && !self.closing {
             frames.push(Frame::Credit(std::mem::take(&mut self.credit_due)));
         }
         frames
     }
 
-    /// The answer to an ack frame. True if some acks have to be sent again.
-    pub(super) fn answered(&mut self, answer: AckAnswer) -> bool {
+    /// Handles the response to an ack frame. Returns `true` if some acks must be resent.
+    pub(super) fn answered/*=>handle_ack_answer*/(&mut self, answer: AckAnswer) -> bool {
         let Some(acks) = self.out.remove(&answer.request_id) else { return false };
         let refusals: Vec<(Option<OffsetRange>, Error)> = answer
             .refused
@@ -294,21 +295,22 @@ impl State {
             .map(|refusal| (refusal.range, refusal.error.unwrap_or_default().into()))
             .collect();
         let mut again = false;
-        for (place, confirms) in acks.places {
+        for (id, confirms) in acks.places {
             let refused =
-                refusals.iter().find(|(range, _)| holds(range.as_ref(), place)).map(|(_, error)| error.clone());
-            let resent = acks.resent.contains(&place);
+                refusals.iter().find(|(range, _)| holds(range.as_ref(), id)).map(|(_, error)| error.clone());
+            let resent = acks.resent.contains(&id);
             match refused {
                 Some(error) if error.retry() != Retry::Never => {
                     again = true;
-                    self.acks.results.extend(acks.results.get(&place).map(|result| (place, result.clone())));
+                    self.acks.results.extend(acks.results.get(&id).map(|result| (id, result.clone())));
                     if resent || error.retry() == Retry::IfIdempotent {
-                        self.acks.resent.insert(place);
+                        self.acks.resent.insert(id);
                     }
-                    self.acks.places.entry(place).or_default().extend(confirms);
+                    self.acks.places.entry(id).or_default().extend(confirms);
                 }
                 refused => {
-                    // What an earlier try has acked is no longer given out: that is what such a refusal may say.
+                    // The node rejects an ack for an event that is not outstanding, which is also the case if the
+                    // earlier attempt was committed.
                     let refused = refused.map(|error| match resent && error.code() == ErrorCode::FailedPrecondition {
                         true => Error::unknown(
                             "the response to an earlier attempt of the ack was lost: it may be committed",
@@ -324,7 +326,7 @@ impl State {
         again
     }
 
-    /// Ends the consumer: every waiter is told.
+    /// Terminates the consumer, and fails all pending confirmations.
     pub(super) fn end(&mut self, error: Error) {
         let waiting = std::mem::take(&mut self.out).into_values().chain([std::mem::take(&mut self.acks)]);
         for confirm in waiting.flat_map(|acks| acks.places.into_values().flatten()) {
@@ -337,25 +339,26 @@ impl State {
 
 impl Acks {
     fn merge(&mut self, other: Acks) {
-        for (place, confirms) in other.places {
-            self.places.entry(place).or_default().extend(confirms);
+        for (id, confirms) in other.places {
+            self.places.entry(id).or_default().extend(confirms);
         }
         self.resent.extend(other.resent);
         self.results.extend(other.results);
     }
 
-    /// Takes what goes into one frame: an ack with a result alone, or else the first `count` places up to the next such.
+    /// Takes the acks for one frame: either a single ack with a result, or up to `count` acks that precede the next
+    /// such ack.
     fn next(&mut self, count: usize) -> Acks {
         let first = self.places.keys().next();
         let count = match self.results.keys().next() {
-            Some(place) if Some(place) == first => 1,
-            Some(place) => self.places.range(..place).take(count).count(),
+            Some(id) if Some(id) == first => 1,
+            Some(id) => self.places.range(..id).take(count).count(),
             None => count,
         };
         self.split(count)
     }
 
-    /// Takes the first `count` places.
+    /// Takes the first `count` acks.
     fn split(&mut self, count: usize) -> Acks {
         match self.places.keys().nth(count).copied() {
             None => std::mem::take(self),
@@ -373,20 +376,20 @@ impl Acks {
     }
 }
 
-/// A refusal without a range is one of the whole frame.
-fn holds(range: Option<&OffsetRange>, place: Place) -> bool {
+/// Returns whether a rejection covers a delivery. One without a range covers the whole frame.
+fn holds(range: Option<&OffsetRange>, id: Place) -> bool {
     let Some(range) = range else { return true };
-    // A refusal names the dispatch only if that is why.
-    let same = range.partition == place.partition
-        && range.epoch == place.epoch
-        && [0, place.dispatch].contains(&range.dispatch);
-    same && (range.first..=range.last).contains(&place.offset)
+    // A rejection has a dispatch only if the dispatch was its cause.
+    let same = range.partition == id.partition
+        && range.epoch == id.epoch
+        && [0, id.dispatch].contains(&range.dispatch);
+    same && (range.first..=range.last).contains(&id.offset)
 }
 
-/// Sorted places as ranges.
-fn ranges(places: impl Iterator<Item = Place>) -> Vec<OffsetRange> {
+/// Merges sorted delivery IDs into offset ranges.
+fn ranges(ids: impl Iterator<Item = Place>) -> Vec<OffsetRange> {
     let mut ranges: Vec<OffsetRange> = Vec::new();
-    for Place { partition, epoch, dispatch, offset } in places {
+    for Place { partition, epoch, dispatch, offset } in ids {
         match ranges.last_mut() {
             Some(last)
                 if (last.partition, last.epoch, last.dispatch) == (partition, epoch, dispatch)
@@ -426,23 +429,23 @@ mod tests {
         for (offset, result) in [(1, ""), (2, ""), (3, "three"), (4, "")] {
             state.ack(Place { partition: 0, epoch: 1, dispatch: 1, offset }, result.into(), None);
         }
-        let told = |frame: Frame| match frame {
+        let summary = |frame: Frame| match frame {
             Frame::Ack(ack) => (ack.ranges[0].first, ack.ranges[0].last, ack.result),
             other => panic!("an ack, not {other:?}"),
         };
-        let told: Vec<_> = state.frames().into_iter().map(told).collect();
-        assert_eq!(told, [(1, 2, "".into()), (3, 3, "three".into()), (4, 4, "".into())]);
+        let summary: Vec<_> = state.frames().into_iter().map(summary).collect();
+        assert_eq!(summary, [(1, 2, "".into()), (3, 3, "three".into()), (4, 4, "".into())]);
     }
 
     #[test]
-    fn acks_say_which_of_two_deliveries_they_are_of() {
+    fn acks_identify_their_dispatch() {
         let mut state = State::new(CREDIT);
         state.begin();
-        // A seek has come in between: what is said of the first is refused.
-        let mut told = [1, 2].map(|dispatch| {
-            let (confirm, told) = oneshot::channel();
+        // A seek happened between the two deliveries, so the ack of the first is rejected.
+        let mut confirmed = [1, 2].map(|dispatch| {
+            let (confirm, confirmed) = oneshot::channel();
             state.ack(Place { partition: 0, epoch: 1, dispatch, offset: 7 }, Bytes::new(), Some(confirm));
-            told
+            confirmed
         });
         let frames = state.frames();
         let [Frame::Ack(AckFrame { request_id, ranges, .. })] = &frames[..] else { panic!("one ack, not {frames:?}") };
@@ -454,7 +457,7 @@ mod tests {
         };
         let refused = vec![AckRefusal { range: Some(ranges[0]), error: Some(error) }];
         assert!(!state.answered(AckAnswer { request_id: *request_id, refused }));
-        assert_eq!(told.each_mut().map(|told| told.try_recv().expect("told").is_ok()), [false, true]);
+        assert_eq!(confirmed.each_mut().map(|confirmed| confirmed.try_recv().expect("a confirmation").is_ok()), [false, true]);
     }
 
     #[test]
@@ -474,7 +477,7 @@ mod tests {
         for (again, code) in [(false, ErrorCode::FailedPrecondition), (true, ErrorCode::OutcomeUnknown)] {
             let mut state = State::new(CREDIT);
             state.begin();
-            let (confirm, mut told) = oneshot::channel();
+            let (confirm, mut confirmed) = oneshot::channel();
             state.ack(Place { partition: 0, epoch: 1, dispatch: 1, offset: 7 }, Bytes::new(), Some(confirm));
             let mut request_id = sent(&mut state);
             if again {
@@ -483,8 +486,8 @@ mod tests {
                 request_id = sent(&mut state);
             }
             assert!(!state.answered(AckAnswer { request_id, refused: vec![refusal()] }));
-            let told = told.try_recv().expect("told");
-            assert_eq!(told.expect_err("refused").code(), code);
+            let confirmed = confirmed.try_recv().expect("a confirmation");
+            assert_eq!(confirmed.expect_err("refused").code(), code);
             assert!(!state.has_acks());
         }
     }

@@ -11,7 +11,7 @@ use super::group::Place;
 const EXTENSIONS_PER_DEADLINE: u32 = 3;
 
 struct Lease {
-    place: Place,
+    place/*=>id*/: Place,
     attempt: u32,
     received_at: Instant,
 }
@@ -51,10 +51,10 @@ impl Leases {
     }
 
     /// Adds a delivery, and returns those that it makes stale.
-    pub(super) fn insert(&mut self, place: Place, attempt: u32, now: Instant) -> Vec<Place> {
-        let mut stale = self.advance(place.partition, place.epoch, place.dispatch);
-        let lease = Lease { place, attempt, received_at: now };
-        stale.extend(self.held.insert((place.partition, place.offset), lease).map(|older| older.place));
+    pub(super) fn insert(&mut self, id: Place, attempt: u32, now: Instant) -> Vec<Place> {
+        let mut stale = self.advance(id.partition, id.epoch, id.dispatch);
+        let lease = Lease { place: id, attempt, received_at: now };
+        stale.extend(self.held.insert((id.partition, id.offset), lease).map(|older| older.place));
         self.next_extension.get_or_insert(now + self.interval);
         stale
     }
@@ -69,14 +69,14 @@ impl Leases {
         self.remove_if(|lease| lease.place.partition == partition)
     }
 
-    pub(super) fn holds(&self, place: Place, attempt: u32) -> bool {
-        let lease = self.held.get(&(place.partition, place.offset));
-        lease.is_some_and(|lease| lease.place == place && lease.attempt == attempt)
+    pub(super) fn holds(&self, id: Place, attempt: u32) -> bool {
+        let lease = self.held.get(&(id.partition, id.offset));
+        lease.is_some_and(|lease| lease.place == id && lease.attempt == attempt)
     }
 
     /// Stops extending a delivery. Returns `false` if it was stale.
-    pub(super) fn release(&mut self, place: Place, attempt: u32) -> bool {
-        self.holds(place, attempt) && self.held.remove(&(place.partition, place.offset)).is_some()
+    pub(super) fn release(&mut self, id: Place, attempt: u32) -> bool {
+        self.holds(id, attempt) && self.held.remove(&(id.partition, id.offset)).is_some()
     }
 
     pub(super) fn next_extension(&self) -> Option<Instant> {

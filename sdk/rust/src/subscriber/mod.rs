@@ -21,8 +21,9 @@ pub use runner::HandlerError;
 use crate::client::Client;
 use crate::error::Error;
 
-/// How long one node may take to answer a subscription. It waits for the registry and for owners itself (`events.open_timeout`, 8 s),
-/// and for all shards to have a new group (3 s); then it says what is missing.
+/// How long one node may take to open a subscription. It exceeds the node's own waits for the registry and shard owners
+/// (`events.open_timeout`, 8 s) and for a new group to reach all shards (3 s), so that the node's more specific error
+/// arrives first.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A position in a topic, at which a subscription starts or to which a group seeks.
@@ -170,7 +171,7 @@ impl SubscriberBuilder {
         Consumer::open(self.client, open, leases).await
     }
 
-    /// The first frame, as far as observers and groups agree.
+    /// Builds the fields of the opening frame that observers and groups share.
     fn frame(&self) -> SubscribeOpen {
         let (start, offset) = match self.start {
             None => (v1::StartAt::Unspecified, 0),

@@ -22,9 +22,9 @@ use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
 
-/// Bytes in flight unless said otherwise.
+/// The default prefetch limit, in bytes.
 const CREDIT_BYTES: u64 = 4 << 20;
-/// How long a subscription is tried at all nodes before it fails.
+/// How long opening a subscription is retried.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An ephemeral subscriber that reads a topic without a group or acks. Created by [`SubscriberBuilder::observe`].
@@ -50,15 +50,15 @@ pub struct Observer {
     topic: Topic,
     template: SubscribeOpen,
     feeds: SelectAll<Feed>,
-    /// Per feed number: what is needed to go on.
+    /// The state of each open feed, by feed number.
     open: BTreeMap<u64, FeedState>,
-    /// Feeds to be opened, and not before when. Kept here, so that a `next` that is dropped half-way forgets none.
+    /// The feeds to reopen, and the earliest time to do so. They are stored here so that cancelling `next` loses none.
     reopen: VecDeque<SubscribeOpen>,
-    rest_until: Option<Instant>,
+    rest_until/*=>backoff_until*/: Option<Instant>,
     next_feed: u64,
     /// The next offset of each partition.
     positions: BTreeMap<u32, u64>,
-    /// Where each partition ended when it opened, as far as known.
+    /// The end offset of each partition when the observer opened, if known.
     ended: BTreeMap<u32, u64>,
     current: Option<Current>,
     skipped: u64,
@@ -70,7 +70,7 @@ struct FeedState {
     partition: Option<u32>,
     connection: Connection,
     requests: mpsc::Sender<SubscribeRequest>,
-    /// Credit used and not yet given back.
+    /// Credit that is used but not yet returned.
     used: u64,
 }
 
@@ -126,7 +126,8 @@ impl Observer {
         let credit = builder.credit.unwrap_or(CREDIT_BYTES);
         let compressions = COMPRESSIONS.map(i32::from).to_vec();
         let template = SubscribeOpen { credit, compressions, ..builder.frame() };
-        // How far before the end it begins. The end moves on, and a feed that is opened again must not follow it.
+        // The start position relative to the end. It is resolved to offsets once, because the end will have moved when
+        // a feed is reopened.
         let before_end = match template.start() {
             StartAt::Now | StartAt::Unspecified => Some(0),
             StartAt::Last => Some(template.offset),
@@ -177,7 +178,7 @@ impl Observer {
         self.skipped
     }
 
-    /// With `until_end`: the offset at which a partition is over, as far as known.
+    /// With `until_end`, returns the offset at which to stop reading a partition, if known.
     fn last(&self, partition: u32) -> Option<u64> {
         self.ended.get(&partition).copied().filter(|_| self.template.until_end)
     }
@@ -239,7 +240,7 @@ impl Observer {
                 if self.open.is_empty() {
                     return Ok(None);
                 }
-                // Streams that ended without a word.
+                // These streams ended without an end frame or an error.
                 let lost: Vec<u64> = self.open.keys().copied().collect();
                 for feed in lost {
                     self.resume(feed, Error::Lost("the node ended the subscription".into()))?;
@@ -263,7 +264,7 @@ impl Observer {
         }
     }
 
-    /// Checks a batch, moves the position and gives credit back.
+    /// Validates a batch, advances the position and returns credit.
     fn received(&mut self, feed: u64, frame: PackedFrame) -> Result<Option<ObservedBatch>, Error> {
         let Some(state) = self.open.get_mut(&feed) else { return Ok(None) };
         state.used += frame.packed.len() as u64;
@@ -285,7 +286,7 @@ impl Observer {
         Ok(Some(ObservedBatch { partition: frame.partition, from_offset, batch, places: frame.places }))
     }
 
-    /// Plans to go on where a lost feed was, one feed for each partition, because each is at another offset.
+    /// Schedules a lost feed for reopening, as one feed per partition, because each has its own offset.
     fn resume(&mut self, feed: u64, error: Error) -> Result<(), Error> {
         let Some(state) = self.open.remove(&feed) else { return Ok(()) };
         let error = state.connection.channel.classify(error);
@@ -315,8 +316,8 @@ impl Observer {
         Ok(())
     }
 
-    /// Opens the feeds that `resume` planned. One leaves the plan only once it is open.
-    async fn go_on(&mut self) -> Result<(), Error> {
+    /// Opens the feeds that `resume` scheduled. Each is dequeued only once it is open, for cancel safety.
+    async fn go_on/*=>reopen_feeds*/(&mut self) -> Result<(), Error> {
         if let Some(until) = self.rest_until {
             tokio::time::sleep_until(until).await;
             self.rest_until = None;
@@ -328,7 +329,7 @@ impl Observer {
         Ok(())
     }
 
-    /// Opens a feed at the present node, or the next.
+    /// Opens a feed, retrying on other nodes if necessary.
     async fn subscribe(&mut self, open: SubscribeOpen) -> Result<(), Error> {
         let deadline = Instant::now() + TIMEOUT;
         let mut tries = 0;
@@ -356,7 +357,7 @@ impl Observer {
         let mut events = EventsClient::new(connection.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {
             let mut responses = events.subscribe(ReceiverStream::new(frames)).await?.into_inner();
-            // The first frame is `opened`, or the reason why not.
+            // The first response is `opened` or an error.
             match responses.message().await? {
                 Some(_) => Ok(responses),
                 None => Err(tonic::Status::unavailable("the node ended the subscription")),
@@ -375,7 +376,7 @@ impl Observer {
     }
 }
 
-/// Whose ends must be known before an observer begins.
+/// The partitions whose end offsets must be known before an observer starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pinned {
     None,
@@ -383,17 +384,20 @@ enum Pinned {
     All,
 }
 
-/// The topic, and where its partitions end, as far as known, which they must be of those that are `pinned`. An observer from now on that loses its node
-/// before the first event could not tell where it was. While a partition has no owner, nobody knows its end.
-async fn places(builder: &SubscriberBuilder, pinned: Pinned) -> Result<(Topic, BTreeMap<u32, Range<u64>>), Error> {
+/// Returns the topic and the known offset range of each partition, retrying until the ranges of the `pinned` partitions
+/// are known. A partition without an owner has none.
+///
+/// Without them, an observer that starts at the end and loses its node before the first event would not know where to
+/// resume.
+async fn places/*=>offset_ranges*/(builder: &SubscriberBuilder, pinned: Pinned) -> Result<(Topic, BTreeMap<u32, Range<u64>>), Error> {
     let deadline = Instant::now() + TIMEOUT;
     let mut tries = 0;
     loop {
         let described = builder.client.topics().describe(&builder.topic).await?;
         let topic = described.topic.ok_or_else(|| Error::unknown("the node sent a description without a topic"))?;
-        let held = described.partitions.iter().filter_map(|place| {
-            let end = place.end_offset?;
-            Some((place.partition, place.start_offset.unwrap_or(0)..end))
+        let held = described.partitions.iter().filter_map(|description| {
+            let end = description.end_offset?;
+            Some((description.partition, description.start_offset.unwrap_or(0)..end))
         });
         let held: BTreeMap<u32, Range<u64>> = held.collect();
         let is_pinned = |index: u32| pinned == Pinned::All || pinned == Pinned::One(index);

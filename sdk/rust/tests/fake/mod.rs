@@ -1,4 +1,4 @@
-//! A node of a few hundred lines: real gRPC on loopback, one shared log, faults on demand.
+//! A fake node: real gRPC on loopback, a log shared between fakes, and injectable faults.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -25,23 +25,23 @@ const PARTITIONS: u32 = 4;
 #[derive(Clone)]
 pub(crate) enum Fault {
     None,
-    /// Breaks every stream after so many batches or deliveries: after storing, before answering.
+    /// Breaks every stream after this many batches or deliveries. A batch is stored, but gets no response.
     BreakAfter(usize),
-    /// Refuses about every so-manieth batch with NO_OWNER.
+    /// Rejects about every nth batch with NO_OWNER.
     RefuseEvery(usize),
-    /// Refuses a batch with this data for good.
+    /// Permanently rejects a batch whose first event has this data.
     RefuseData(String),
-    /// Refuses every batch: its topic is gone.
+    /// Rejects every batch, as if the topic was deleted.
     Deleted,
-    /// Answers after a while, later batches first.
+    /// Delays responses by varying times, which reorders them.
     AnswerLate(Duration),
-    /// Opens no subscription: it comes to no owner.
+    /// Rejects subscriptions, as if no shard owner was reachable.
     CutOff,
-    /// Describes a group, which has handled the first event of each partition, so many times without its cursors.
+    /// Omits the cursors from this many group descriptions. The group has acked the first event of each partition.
     CursorsLate(Arc<AtomicU32>),
 }
 
-/// What all fakes of a test share: the partitions' logs.
+/// The partitions' logs, shared by all fakes of a test.
 #[derive(Clone, Default)]
 pub(crate) struct Log(Arc<Mutex<Partitions>>);
 
@@ -51,7 +51,7 @@ struct Partitions {
     /// Per partition, producer and epoch: the next sequence, and the receipts given.
     producers: BTreeMap<(u32, u64, u32), (u64, BTreeMap<u64, Receipt>)>,
     next_producer: u64,
-    /// Those with a name: their ids and last epochs.
+    /// The ID and latest epoch of each named producer.
     named: BTreeMap<String, (u64, u32)>,
     acked: BTreeSet<(u32, u64)>,
 }
@@ -72,7 +72,7 @@ impl Log {
         log.batches.get(&partition).and_then(|batches| batches.last()).map_or(0, |batch| batch.header().end_offset())
     }
 
-    /// Stores a batch once: only last + 1 is accepted.
+    /// Stores a batch if it has the next sequence, and deduplicates retries.
     fn append(&self, partition: u32, packed: bytes::Bytes) -> Result<Receipt, Error> {
         let batch = Batch::parse(packed).unwrap();
         batch.check_body().unwrap();
@@ -111,17 +111,17 @@ impl Fake {
     pub(crate) async fn start(log: Log, fault: Fault) -> Fake {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let door = Door { log, fault };
+        let service = Door { log, fault };
         let server = tonic::transport::Server::builder()
-            .add_service(TopicsServer::new(door.clone()))
-            .add_service(EventsServer::new(door).max_decoding_message_size(16 << 20));
+            .add_service(TopicsServer::new(service.clone()))
+            .add_service(EventsServer::new(service).max_decoding_message_size(16 << 20));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         Fake { address }
     }
 }
 
 #[derive(Clone)]
-struct Door {
+struct Door/*=>FakeService*/ {
     log: Log,
     fault: Fault,
 }
@@ -263,16 +263,16 @@ impl Events for Door {
     }
 
     async fn request(&self, _: Request<RequestEvent>) -> Result<Response<RequestReplies>, Status> {
-        Err(Status::unimplemented("nobody replies"))
+        Err(Status::unimplemented("not here"))
     }
 
     async fn reply(&self, _: Request<ReplyEvent>) -> Result<Response<ReplyAnswer>, Status> {
-        Err(Status::unimplemented("nobody asks"))
+        Err(Status::unimplemented("not here"))
     }
 }
 
 async fn publish(
-    door: Door,
+    service: Door,
     mut requests: Streaming<PublishStreamRequest>,
     answers: mpsc::Sender<Result<PublishStreamResponse, Status>>,
 ) {
@@ -280,8 +280,8 @@ async fn publish(
     while let Ok(Some(request)) = requests.message().await {
         let Some(publish_stream_request::Frame::Batch(batch)) = request.frame else { continue };
         batches += 1;
-        let refused = match &door.fault {
-            // Uneven, or a lane of 5 batches would have its head refused for ever.
+        let refused = match &service.fault {
+            // The pattern is irregular, or a window of 5 batches would have its first one rejected forever.
             Fault::RefuseEvery(count) if (batches + batches / 7) % count == 0 => {
                 Some(refusal(ErrorCode::NoOwner, Retry::Same))
             }
@@ -292,8 +292,8 @@ async fn publish(
             Fault::Deleted => Some(refusal(ErrorCode::UnknownTopic, Retry::Never)),
             _ => None,
         };
-        let result = refused.map_or_else(|| door.log.append(batch.partition, batch.packed), Err);
-        if matches!(door.fault, Fault::BreakAfter(count) if batches == count) {
+        let result = refused.map_or_else(|| service.log.append(batch.partition, batch.packed), Err);
+        if matches!(service.fault, Fault::BreakAfter(count) if batches == count) {
             let _ = answers.send(Err(Status::unavailable("the node is gone"))).await;
             return;
         }
@@ -304,7 +304,7 @@ async fn publish(
         let answer = PublishAnswer { request_id: batch.request_id, result, ..PublishAnswer::default() };
         let answer = PublishStreamResponse { answers: vec![answer], opened: None };
         let answers = answers.clone();
-        match door.fault {
+        match service.fault {
             Fault::AnswerLate(most) => {
                 let late = most / (1 + batches as u32 % 4);
                 tokio::spawn(async move {
@@ -322,7 +322,7 @@ async fn send(frames: &mpsc::Sender<Result<SubscribeResponse, Status>>, frame: s
 }
 
 async fn observe(
-    door: Door,
+    service: Door,
     open: SubscribeOpen,
     _requests: Streaming<SubscribeRequest>,
     frames: mpsc::Sender<Result<SubscribeResponse, Status>>,
@@ -333,12 +333,12 @@ async fn observe(
             continue;
         }
         let from_offset = match open.start() {
-            StartAt::Last => door.log.end(partition).saturating_sub(open.offset),
+            StartAt::Last => service.log.end(partition).saturating_sub(open.offset),
             _ => open.offset,
         };
-        let batches = door.log.0.lock().unwrap().batches.get(&partition).cloned().unwrap_or_default();
+        let batches = service.log.0.lock().unwrap().batches.get(&partition).cloned().unwrap_or_default();
         for batch in batches.into_iter().filter(|batch| batch.header().end_offset() > from_offset) {
-            if matches!(door.fault, Fault::BreakAfter(count) if sent == count) {
+            if matches!(service.fault, Fault::BreakAfter(count) if sent == count) {
                 let _ = frames.send(Err(Status::unavailable("the node is gone"))).await;
                 return;
             }
@@ -351,14 +351,14 @@ async fn observe(
 }
 
 async fn consume(
-    door: Door,
+    service: Door,
     open: SubscribeOpen,
     mut requests: Streaming<SubscribeRequest>,
     frames: mpsc::Sender<Result<SubscribeResponse, Status>>,
 ) {
     let mut credit = open.credit;
     let mut waiting = Vec::new();
-    for (partition, batches) in &door.log.0.lock().unwrap().batches {
+    for (partition, batches) in &service.log.0.lock().unwrap().batches {
         for batch in batches {
             for index in 0..batch.count() {
                 let offset = batch.header().base_offset + u64::from(index);
@@ -375,7 +375,7 @@ async fn consume(
             }
         }
     }
-    waiting.retain(|delivery| !door.log.0.lock().unwrap().acked.contains(&(delivery.partition, delivery.offset)));
+    waiting.retain(|delivery| !service.log.0.lock().unwrap().acked.contains(&(delivery.partition, delivery.offset)));
     waiting.reverse();
     let mut sent = 0;
     loop {
@@ -387,7 +387,7 @@ async fn consume(
             let deliveries = vec![delivery];
             send(&frames, subscribe_response::Frame::Deliveries(DeliveryFrame { deliveries })).await;
         }
-        if matches!(door.fault, Fault::BreakAfter(count) if sent >= count) {
+        if matches!(service.fault, Fault::BreakAfter(count) if sent >= count) {
             let _ = frames.send(Err(Status::unavailable("the node is gone"))).await;
             return;
         }
@@ -399,7 +399,7 @@ async fn consume(
                     .iter()
                     .flat_map(|range| (range.first..=range.last).map(|offset| (range.partition, offset)))
                     .collect();
-                door.log.0.lock().unwrap().acked.extend(acked);
+                service.log.0.lock().unwrap().acked.extend(acked);
                 let answer = AckAnswer { request_id: ack.request_id, refused: Vec::new() };
                 send(&frames, subscribe_response::Frame::Ack(answer)).await;
             }
