@@ -1,4 +1,4 @@
-//! Makes a backup.
+//! Creates a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -15,26 +15,26 @@ use crate::manifest::{Head, Manifest, Partition};
 use crate::partition::Copy;
 use crate::{AT_ONCE, BACKUPS_LEVEL, Place, Progress, place};
 
-/// A backup that was made.
+/// The result of [`create`].
 #[derive(Clone, Debug)]
-pub struct Created {
-    /// What it is.
+pub struct Created/*=>BackupReport*/ {
+    /// The backup's summary.
     pub head: Head,
-    /// Bytes of events that were written for it. The others were there.
+    /// Bytes of events that were written. The rest was reused from earlier backups.
     pub written: u64,
-    /// What the backup lacks, as sentences for the operator.
+    /// Warnings for the operator about data that the backup omits.
     pub warnings: Vec<String>,
 }
 
-/// Backs up topics of the client's namespace, or, if none is named, everything.
+/// Backs up the named topics of the client's namespace, or the whole cluster if `topics` is empty.
 ///
-/// Each partition is copied up to where it ended in the beginning; no group is further. Nothing holds publishers up, so partitions
-/// are as of slightly different moments.
+/// Each partition is copied at least up to its end offset at the start of the backup, and no saved group cursor is
+/// beyond that. Publishers are not blocked, so partitions reflect slightly different moments.
 ///
 /// # Errors
-/// A topic is unknown, an owner or the place does not answer. Then there is no backup, and the next one goes on from what was
-/// written.
-pub async fn create(client: &Client, place: &Place, topics: &[String], progress: Progress) -> Result<Created, Error> {
+/// A topic is unknown, or a shard leader or the location does not respond. No manifest is written, and the next backup
+/// reuses the objects written so far.
+pub async fn create(client: &Client, location: &Place, topics: &[String], progress: Progress) -> Result<Created, Error> {
     let status = client.cluster().status().await?;
     let cluster = format!("{:016x}", status.cluster_id);
     let exports = status.feature_level >= BACKUPS_LEVEL;
@@ -44,15 +44,16 @@ pub async fn create(client: &Client, place: &Place, topics: &[String], progress:
     let described = definitions::topics(client, topics, exports, &mut warnings).await?;
     let mut copies = Vec::new();
     for (number, Described { topic, held, pending, compacted }) in described.iter().enumerate() {
-        let folder = place::topic(&cluster, topic.id);
-        // Of a compacted topic all is copied anew: beside older events it may lack what said that their keys are gone.
-        let mut there = if *compacted { BTreeMap::new() } else { place.held(&folder).await? };
+        let directory = place::topic(&cluster, topic.id);
+        // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
+        // compacted away, so reusing them could resurrect deleted keys.
+        let mut there = if *compacted { BTreeMap::new() } else { location.held(&directory).await? };
         for (partition, (start, end)) in held.iter().enumerate() {
             let index = u32::try_from(partition).expect("a topic has at most 1,024");
             let copy = Copy {
                 client: client.in_namespace(&topic.namespace),
-                place: place.clone(),
-                folder: folder.clone(),
+                location: location.clone(),
+                directory: directory.clone(),
                 topic: topic.name.clone(),
                 partition,
                 start: *start,
@@ -77,15 +78,16 @@ pub async fn create(client: &Client, place: &Place, topics: &[String], progress:
     }
     let written = copy_all(copies, &mut manifest).await?;
     let (head, text) = manifest.write(&id, created_ms, &cluster);
-    place.finish(&id, text).await?;
+    location.finish(&id, text).await?;
     Ok(Created { head, written, warnings })
 }
 
-/// Copies partitions, by the numbers of their topics, some at a time; returns the bytes that were written.
+/// Copies partitions concurrently and records them in `manifest`. Each entry has its topic's and partition's index.
+/// Returns the bytes written.
 async fn copy_all(copies: Vec<(usize, usize, Copy)>, manifest: &mut Manifest) -> Result<u64, Error> {
     let run = |(topic, partition, copy): (usize, usize, Copy)| {
         let copying = AbortOnDropHandle::new(tokio::spawn(copy.run()));
-        async move { (topic, partition, copying.await.expect("copies do not panic, and nobody else aborts them")) }
+        async move { (topic, partition, copying.await.expect("copies do not panic, and are not aborted elsewhere")) }
     };
     let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
     let mut written = 0;
@@ -96,7 +98,7 @@ async fn copy_all(copies: Vec<(usize, usize, Copy)>, manifest: &mut Manifest) ->
                 manifest.topics[topic].partitions[partition] = copied;
                 written += bytes;
             }
-            // A backup of everything does without a topic that is deleted meanwhile.
+            // A full backup omits a topic that is deleted while it runs.
             Err(Error::Cluster(error)) if manifest.cluster.is_some() && error.code() == ErrorCode::UnknownTopic => {
                 deleted.insert(topic);
             }
@@ -119,7 +121,7 @@ pub(crate) fn is_id(name: &str) -> bool {
     name.len() == FORM.len() && name.bytes().zip(FORM).all(matches)
 }
 
-/// An id that says when, and is nobody else's; and when, in milliseconds since 1970.
+/// Returns a new ID, made of the current time and a random suffix, and that time as Unix time in milliseconds.
 fn new_id() -> (String, u64) {
     let now = SystemTime::now();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -1,12 +1,12 @@
-//! Where the events of a partition are once they are stored anew, and what its groups have handled of them.
+//! Translates offsets and group cursors for a partition whose events are renumbered by republishing.
 
 use weft_proto::v1::GroupCursor;
 
 use crate::object::Object;
 
-/// The new offset of an event: all that these objects have is stored one behind the other, from 0 on. That of an event which they
-/// do not have is that of the next one.
-pub(crate) fn moved(objects: &[Object], offset: u64) -> u64 {
+/// Returns an event's offset after the objects' events are stored consecutively from 0. An offset that is in no object
+/// maps to the next event's.
+pub(crate) fn moved/*=>renumbered_offset*/(objects: &[Object], offset: u64) -> u64 {
     objects.iter().map(|object| offset.clamp(object.first, object.end) - object.first).sum()
 }
 
@@ -16,8 +16,8 @@ pub(crate) fn acked(cursor: &GroupCursor) -> impl Iterator<Item = (u64, u64)> {
     below.into_iter().chain(cursor.acked.iter().map(|range| (range.first, range.last)))
 }
 
-/// The same ranges after the events are renumbered.
-pub(crate) fn handled(objects: &[Object], cursor: &GroupCursor) -> Vec<(u64, u64)> {
+/// Returns the acked ranges after the events are renumbered.
+pub(crate) fn handled/*=>renumbered_acks*/(objects: &[Object], cursor: &GroupCursor) -> Vec<(u64, u64)> {
     let ranges = acked(cursor).map(|(first, last)| (moved(objects, first), moved(objects, last.saturating_add(1))));
     ranges.filter(|(first, end)| first < end).map(|(first, end)| (first, end - 1)).collect()
 }
@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_group_has_handled_moves_with_its_events() {
+    fn acked_ranges_follow_their_events() {
         let cursor = |acked_below, acked: &[(u64, u64)]| GroupCursor {
             acked_below,
             acked: acked.iter().map(|&(first, last)| AckedRange { first, last }).collect(),

@@ -1,4 +1,4 @@
-//! What a backup takes of the registry.
+//! Reads the cluster metadata that a backup contains.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,24 +14,26 @@ use crate::kafka_groups::KafkaOffsetsByTopic;
 use crate::manifest::{self, Cluster, Group, Ticks};
 use crate::message::write;
 
-/// In place of a namespace: all of them.
+/// The wildcard that selects all namespaces.
 const ALL: &str = "*";
-/// How long the owners of a topic's partitions may take to answer: an election, and a node that starts again.
+/// How long to wait for a topic's shard leaders. It covers an election and a node restart.
 const OWNERS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two questions to them.
+/// The polling interval during that wait.
 const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 
-/// A topic with its definitions, and what its partitions hold now: the first offset and the next to be given of each.
-pub(crate) struct Described {
+/// A topic's definitions and the current state of its partitions.
+pub(crate) struct Described/*=>TopicSnapshot*/ {
     pub(crate) topic: manifest::Topic,
-    pub(crate) held: Vec<(u64, u64)>,
-    /// What each partition has that only an export returns.
+    /// The start and end offset of each partition.
+    pub(crate) held/*=>offset_ranges*/: Vec<(u64, u64)>,
+    /// Each partition's delayed events and redeliveries, which only an export returns.
     pub(crate) pending: Vec<Pending>,
-    /// Single events of it go.
+    /// Whether the topic is compacted.
     pub(crate) compacted: bool,
 }
 
-/// The topics of these names, or of all namespaces if there are none. `exports`: the cluster can export partitions.
+/// Reads the named topics, or those of all namespaces if `named` is empty. `exports` is whether the cluster can export
+/// partitions.
 pub(crate) async fn topics(
     client: &Client,
     named: &[String],
@@ -72,14 +74,15 @@ pub(crate) async fn topics(
     Ok(described)
 }
 
-/// What belongs to no topic.
+/// Reads the metadata that belongs to no topic.
 pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
     let services = client.in_namespace(ALL).services().list().await?;
     let roles = client.access().roles().await?;
     let grants = client.access().grants().await?;
     let mut described = Vec::new();
     for service in services.iter().filter(|service| service.descriptors_bytes > 0) {
-        let (service, namespace) = (service.name.clone(), service.namespace.clone());
+        let namespace = service.namespace.clone();
+        let service = service.name.clone();
         match client.in_namespace(&namespace).services().descriptors(&service).await {
             Ok(descriptors) => {
                 described.push(ConfigureServiceRequest { service, namespace, descriptors, ..Default::default() });
@@ -98,8 +101,8 @@ pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
     })
 }
 
-/// What a namespace lists.
-struct Listed {
+/// The topic-related resources of one namespace.
+struct Listed/*=>NamespaceResources*/ {
     handlers: Vec<Handler>,
     schedules: Vec<Schedule>,
     schemas: Vec<Schema>,
@@ -125,7 +128,7 @@ async fn describe(client: &Client, topic: &Topic, listed: &Listed, exports: bool
             schemas.push(write(&client.schemas().describe(&topic.name, Some(version)).await?));
         }
     }
-    // The owner of a partition says in one breath where it ends and where its groups are: no cursor lies past the end.
+    // A shard leader reports a partition's end offset and its group cursors atomically, so no cursor is past the end.
     let answered = answered(client, &topic.name).await?;
     let groups = answered.groups.iter().filter_map(|described| {
         let group = described.group.as_ref()?;
@@ -146,8 +149,8 @@ async fn describe(client: &Client, topic: &Topic, listed: &Listed, exports: bool
         true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?.former_topic_ids,
         false => Vec::new(),
     };
-    let held = |place: &weft_sdk::PartitionDescription| {
-        (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default())
+    let held = |partition: &weft_sdk::PartitionDescription| {
+        (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())
     };
     Ok(Described {
         held: answered.partitions.iter().map(held).collect(),
@@ -185,15 +188,15 @@ async fn ticks_of(client: &Client, schedule: &str) -> Result<Option<Ticks>, Erro
     Err(Error::Refused(format!("the leader of schedule {schedule} is not responding; see `weft cluster status`")))
 }
 
-/// A topic, once the owners of all its partitions have answered.
+/// Describes a topic, retrying until the leaders of all its partitions have responded.
 ///
 /// # Errors
-/// `Refused` if one has none for long; those of any request.
-pub(crate) async fn answered(client: &Client, topic: &str) -> Result<TopicDescription, Error> {
+/// `Refused` if a leader does not respond within `OWNERS_TIMEOUT`, or the request's own error.
+pub(crate) async fn answered/*=>describe_fully*/(client: &Client, topic: &str) -> Result<TopicDescription, Error> {
     let until = Instant::now() + OWNERS_TIMEOUT;
     loop {
         let described = client.topics().describe(topic).await?;
-        let Some(silent) = described.partitions.iter().find(|place| place.end_offset.is_none()) else {
+        let Some(silent) = described.partitions.iter().find(|partition| partition.end_offset.is_none()) else {
             return Ok(described);
         };
         if Instant::now() > until {

@@ -1,21 +1,21 @@
-//! What can go wrong with a backup.
+//! Errors of backup and restore.
 
-/// Why a backup could not be made, read or restored: a sentence that says what would help.
+/// A failure to create, read or restore a backup. The message states the problem and, if possible, the remedy.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// A node's answer, or none.
+    /// A request to the cluster failed.
     #[error("{0}")]
     Cluster(#[from] weft_sdk::Error),
-    /// The place cannot be reached, read or written.
+    /// The backup location cannot be reached, read or written.
     #[error("{0}")]
-    Place(String),
-    /// There is no such backup.
+    Place/*=>Location*/(String),
+    /// The backup, or a topic in it, does not exist.
     #[error("{0}")]
     Missing(String),
-    /// What the place holds is not what was written there.
+    /// An object or manifest is corrupt or missing.
     #[error("{0}")]
     Damaged(String),
-    /// The state of things does not allow it.
+    /// The arguments or the cluster's state do not allow the operation.
     #[error("{0}")]
     Refused(String),
 }

@@ -10,7 +10,7 @@ use crate::object::Writer;
 use crate::partition::Copy;
 use crate::place;
 
-/// What a partition's description shows to be pending. A partition without any is not exported.
+/// The pending work that a partition's description reports. A partition without any is not exported.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pending {
     /// The number of delayed events.
@@ -31,7 +31,7 @@ impl Copy {
     /// Writes the delayed events. Returns a partition that has only them and the redeliveries.
     pub(crate) async fn export(&mut self) -> Result<Partition, Error> {
         let index = u32::try_from(self.partition).expect("a topic has at most 1,024");
-        let folder = place::delayed(&self.folder);
+        let directory = place::delayed(&self.directory);
         let mut exported = Partition::default();
         let mut writer = Writer::default();
         let mut count = 0;
@@ -47,14 +47,14 @@ impl Copy {
                     Error::Refused(format!("a node returned a corrupt delayed event of topic {}: {error}", self.topic))
                 })?;
                 if !writer.takes(&batch) {
-                    exported.delayed.extend(self.write(&mut writer, folder.clone()).await?);
+                    exported.delayed.extend(self.write(&mut writer, directory.clone()).await?);
                 }
                 writer.push(&batch);
                 count = batch.header().end_offset();
                 (self.progress)(batch.bytes().len() as u64);
             }
         }
-        exported.delayed.extend(self.write(&mut writer, folder).await?);
+        exported.delayed.extend(self.write(&mut writer, directory).await?);
         Ok(exported)
     }
 }

@@ -8,7 +8,11 @@
 //! | `delayed/CLUSTER-TOPIC/PARTITION/…` | A partition's delayed events, numbered from 0, in the same format |
 //! | `backups/ID.json` | The manifest: the backup's objects and all definitions ([`manifest`]). Written last |
 //!
-//! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new ones.
+//! [`create()`] writes a backup, [`verify()`] checks its hashes, and [`restore()`] copies it into a cluster. They run
+//! on the caller's Tokio runtime, and copy several partitions concurrently.
+//!
+//! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new
+//! ones. An interrupted restore can be repeated, and stores no event twice. A backup is not atomic across partitions.
 
 mod create;
 mod cursors;
@@ -21,7 +25,7 @@ mod manifest;
 mod message;
 mod object;
 mod partition;
-mod place;
+mod place/*=>location*/;
 mod restore;
 mod s3;
 mod verify;
@@ -35,29 +39,29 @@ pub use place::Place;
 pub use restore::{Restore, Restored, restore};
 pub use verify::{Damage, Verified, verify};
 
-/// Told of bytes of events as they are done.
+/// A callback that receives the number of event bytes processed since its last call.
 pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 
-/// Partitions that are copied or checked at a time. Each has at most an object and a batch in memory, and what its node has sent
-/// ahead: together less than 300 MiB.
-const AT_ONCE: usize = 8;
+/// Maximum number of partitions that are copied or verified concurrently. Each holds at most one object, one batch and
+/// its prefetched data in memory, in total less than 300 MiB.
+const AT_ONCE/*=>CONCURRENT_PARTITIONS_MAX*/: usize = 8;
 
 /// The feature level from which a cluster can export partitions and restore their offsets.
 const BACKUPS_LEVEL: u32 = 3;
 
-/// Does work of many milliseconds, as hashing an object is, where it holds up no connection.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("the work does not panic, and nobody aborts it")
+/// Runs slow work, such as hashing an object, on a blocking thread so that it does not stall connections.
+async fn aside/*=>run_blocking*/<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("the work does not panic, and is never aborted")
 }
 
-/// The backups that a place holds, the oldest first.
+/// Lists the backups in a location, oldest first.
 ///
 /// # Errors
-/// It cannot be read, or a manifest of it is damaged.
-pub async fn list(place: &Place) -> Result<Vec<Head>, Error> {
+/// The location cannot be read or has no backup, or a manifest is corrupt.
+pub async fn list(location: &Place) -> Result<Vec<Head>, Error> {
     let mut heads = Vec::new();
-    for id in place.backups().await? {
-        heads.push(place.head(&id).await?);
+    for id in location.backups().await? {
+        heads.push(location.head(&id).await?);
     }
     heads.sort_by(|one, other| (one.created_ms, &one.id).cmp(&(other.created_ms, &other.id)));
     Ok(heads)

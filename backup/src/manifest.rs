@@ -1,4 +1,4 @@
-//! The manifest of a backup: a line that says what it is, and a line with all of it, both JSON.
+//! The manifest of a backup: two lines of JSON, a summary and the full contents.
 
 use std::collections::BTreeMap;
 
@@ -14,40 +14,40 @@ const FORMAT: u32 = 2;
 /// The format of all other backups. Fields with a serde default were added after release 2, which ignores them.
 const RELEASE_2_FORMAT: u32 = 1;
 
-/// The first line is no longer than this.
+/// Maximum size of the summary line.
 pub(crate) const HEAD_BYTES_MAX: u64 = 4 << 10;
 
-/// What a backup is, in short.
+/// The summary of a backup, which is the first line of its manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct Head/*=>BackupSummary*/ {
     pub(crate) format: u32,
-    /// What it is named by.
+    /// The backup's ID.
     pub id: String,
-    /// When it was made, milliseconds since 1970.
+    /// The creation time, as Unix time in milliseconds.
     pub created_ms: u64,
-    /// The version of Weft that has made it.
+    /// The Weft version that created it.
     pub version: String,
-    /// The id of the cluster that it is of, in hex.
+    /// The source cluster's ID, in hex.
     pub cluster: String,
-    /// Topics whose events it has.
+    /// The number of topics.
     pub topics: usize,
-    /// Their events.
+    /// The number of events.
     pub events: u64,
-    /// What these take, also where an earlier backup has written them.
+    /// The size of the events, including objects that are shared with earlier backups.
     pub bytes: u64,
-    /// Of the second line.
+    /// The SHA-256 of the manifest's second line.
     pub(crate) sha256: String,
 }
 
-/// All of a backup but the events themselves. Definitions are messages of the API.
+/// Everything in a backup except the events. Definitions are API messages in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) topics: Vec<Topic>,
-    /// Absent in a backup of some topics.
+    /// Absent in a backup of selected topics.
     pub(crate) cluster: Option<Cluster>,
 }
 
-/// What belongs to no topic.
+/// The metadata that belongs to no topic.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cluster {
     /// `weft.v1.Service`
@@ -84,7 +84,7 @@ pub(crate) struct Topic {
     /// The progress of its schedules, by name.
     #[serde(default)]
     pub(crate) ticks: BTreeMap<String, Ticks>,
-    /// In the order of their numbers.
+    /// Indexed by partition number.
     pub(crate) partitions: Vec<Partition>,
 }
 
@@ -158,7 +158,7 @@ impl Partition {
 }
 
 impl Topic {
-    /// As people write it.
+    /// Returns `NAMESPACE/NAME`.
     pub(crate) fn full_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
@@ -175,7 +175,7 @@ impl Topic {
 }
 
 impl Manifest {
-    /// The object of a backup and its first line.
+    /// Returns the summary and the encoded manifest.
     pub(crate) fn write(&self, id: &str, created_ms: u64, cluster: &str) -> (Head, Vec<u8>) {
         let body = serde_json::to_string(self).expect("it has a JSON form");
         let objects = || self.topics.iter().flat_map(Topic::objects).map(|(_, object)| object);
@@ -201,10 +201,10 @@ impl Manifest {
         if self.cluster.as_ref().is_some_and(is_newer) { FORMAT } else { RELEASE_2_FORMAT }
     }
 
-    /// Reads what `write` has written.
+    /// Parses a manifest and checks its hash.
     ///
     /// # Errors
-    /// As of [`Head::read`], and `Damaged` if the second line is not as it was.
+    /// `Damaged` if the second line is corrupt. See also [`BackupSummary::read`].
     pub(crate) fn read(id: &str, text: &[u8]) -> Result<(Head, Manifest), Error> {
         let head = Head::read(id, text)?;
         let damaged = |why: String| Error::Damaged(format!("the manifest of backup {id} is corrupt: {why}"));
@@ -221,7 +221,7 @@ impl Head {
     /// Reads the first line of a manifest.
     ///
     /// # Errors
-    /// `Refused`: a newer version has made it. `Damaged`.
+    /// `Refused` if the format is newer than this version supports, and `Damaged` if the line is corrupt.
     pub(crate) fn read(id: &str, text: &[u8]) -> Result<Head, Error> {
         #[derive(Deserialize)]
         struct Form {
@@ -261,17 +261,17 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_comes_back_and_each_flipped_bit_is_seen() {
+    fn manifest_round_trips_and_detects_corruption() {
         let (head, text) = manifest().write("b1", 5, "c0ffee");
         assert_eq!((head.topics, head.events, head.bytes), (1, 22, 300));
         let first = text.iter().position(|byte| *byte == b'\n').expect("two lines");
         assert!((first as u64) < HEAD_BYTES_MAX);
         assert_eq!(Head::read("b1", &text[..first]).expect("its beginning is enough"), head);
         assert_eq!(Manifest::read("b1", &text).expect("it is whole"), (head, manifest()));
-        for place in first + 1..text.len() - 1 {
+        for index in first + 1..text.len() - 1 {
             let mut damaged = text.clone();
-            damaged[place] ^= 1;
-            assert!(matches!(Manifest::read("b1", &damaged), Err(Error::Damaged(_))), "byte {place}");
+            damaged[index] ^= 1;
+            assert!(matches!(Manifest::read("b1", &damaged), Err(Error::Damaged(_))), "byte {index}");
         }
         assert!(matches!(Manifest::read("b1", b""), Err(Error::Damaged(_))));
     }
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_form_is_told_from_damage() {
+    fn newer_format_is_not_reported_as_corruption() {
         let newer = br#"{"format":3,"version":"9.1.0","what":"else"}"#;
         let refused = Manifest::read("b1", newer).expect_err("it is newer");
         assert!(matches!(&refused, Error::Refused(why) if why.contains("Weft 9.1.0")), "{refused}");

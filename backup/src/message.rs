@@ -1,4 +1,4 @@
-//! Definitions in a manifest: messages of the API in protobuf's JSON, so that people can read them and other versions, too.
+//! Stores API messages in a manifest as protobuf JSON, which both people and other Weft versions can read.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use weft_proto::v1;
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(v1::DESCRIPTORS).expect("the descriptors are of this build"));
 
-/// A message whose name is known.
+/// A message whose descriptor can be looked up by name.
 pub(crate) trait Named: Message + Default {
     /// Its name in `weft.v1`.
     const NAME: &'static str;
@@ -26,18 +26,18 @@ fn descriptor<M: Named>() -> MessageDescriptor {
     POOL.get_message_by_name(&format!("weft.v1.{}", M::NAME)).expect("the API has this message")
 }
 
-/// A message as JSON. What is 0, false or empty is left out.
+/// Converts a message to JSON, omitting fields that are 0, false or empty.
 pub(crate) fn write<M: Named>(message: &M) -> Value {
     let mut dynamic = DynamicMessage::new(descriptor::<M>());
-    dynamic.transcode_from(message).expect("its descriptor says how it is encoded");
+    dynamic.transcode_from(message).expect("the message matches its descriptor");
     serde_json::to_value(&dynamic).expect("messages of the API have a JSON form")
 }
 
-/// The message that JSON holds; fields that it does not have are passed over. So the settings of a topic are also the request that
-/// sets them.
+/// Converts JSON to a message, ignoring unknown fields. A saved `Topic` can therefore be read as a
+/// `ConfigureTopicRequest`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A field has an invalid value.
 pub(crate) fn read<M: Named>(json: &Value) -> Result<M, String> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let dynamic = DynamicMessage::deserialize_with_options(descriptor::<M>(), json.clone(), &options);
@@ -54,7 +54,7 @@ mod tests {
         let topic = v1::Topic { id: 7, name: "orders".into(), dedup_window_ms: 500, ..v1::Topic::default() };
         let json = write(&topic);
         assert_eq!(read::<v1::Topic>(&json), Ok(topic));
-        let change: v1::ConfigureTopicRequest = read(&json).expect("what it does not know is passed over");
+        let change: v1::ConfigureTopicRequest = read(&json).expect("unknown fields are ignored");
         assert_eq!((change.name.as_str(), change.dedup_window_ms), ("orders", Some(500)));
         assert!(read::<v1::Topic>(&serde_json::json!({"partitions": "many"})).is_err());
     }

@@ -1,10 +1,10 @@
-//! Objects: stored batches of one partition, one behind the other, under a name that says which.
+//! Backup objects: consecutive stored batches of one partition, under a name that identifies their content.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use weft_batch::{Batch, Header};
 
-/// Bytes of an object, unless a single batch has more.
+/// Maximum size of an object, unless a single batch is larger.
 pub(crate) const OBJECT_BYTES: usize = 16 << 20;
 
 /// Events `first..end` of a partition, without gaps.
@@ -12,7 +12,8 @@ pub(crate) const OBJECT_BYTES: usize = 16 << 20;
 pub(crate) struct Object {
     pub(crate) first: u64,
     pub(crate) end: u64,
-    /// Of the entry that has stored its last batch. Logs that agree there agree before it, too (Raft's log matching).
+    /// The term and index of the Raft entry that stored the last batch. By Raft's log matching property, logs that
+    /// agree there also agree before it.
     pub(crate) term: u64,
     pub(crate) index: u64,
     pub(crate) bytes: u64,
@@ -20,13 +21,15 @@ pub(crate) struct Object {
 }
 
 impl Object {
-    /// Its name within its partition's folder: the same events have the same name, whoever writes them.
+    /// Returns the object's name in its partition's directory. It depends only on the content, so concurrent backups
+    /// agree on it.
     pub(crate) fn name(&self) -> String {
         let Object { first, end, term, index, bytes, sha256 } = self;
         format!("{first:020}-{end:020}-{term}-{index}-{bytes}-{sha256}")
     }
 
-    /// The object of this name; `None`: it is none, or not all of it is there.
+    /// Parses a file's name. Returns `None` if it is not an object's name, or if the file's size, `bytes`, does not
+    /// match.
     pub(crate) fn parse(name: &str, bytes: u64) -> Option<Object> {
         let (numbers, sha256) = name.rsplit_once('-')?;
         let numbers: Result<Vec<u64>, _> = numbers.split('-').map(str::parse).collect();
@@ -37,10 +40,10 @@ impl Object {
         (is_hash && first < end && object.name() == name).then_some(object)
     }
 
-    /// Whether `bytes` are its content.
+    /// Checks `bytes` against the object's size and hash.
     ///
     /// # Errors
-    /// What they are instead.
+    /// A description of the mismatch.
     pub(crate) fn check(&self, bytes: &[u8]) -> Result<(), String> {
         if bytes.len() as u64 != self.bytes {
             return Err(format!("it has {} bytes, not {}", bytes.len(), self.bytes));
@@ -56,16 +59,16 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
     digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Gathers batches for an object.
+/// Collects batches into an object.
 #[derive(Default)]
-pub(crate) struct Writer {
+pub(crate) struct Writer/*=>ObjectWriter*/ {
     bytes: BytesMut,
     first: u64,
     last: Option<Header>,
 }
 
 impl Writer {
-    /// Whether a batch belongs into this object: it is the next, and there is room for it.
+    /// Returns whether a batch continues this object without a gap, and fits in it.
     pub(crate) fn takes(&self, batch: &Batch) -> bool {
         self.last.is_none_or(|last| {
             last.end_offset() == batch.header().base_offset && self.bytes.len() + batch.bytes().len() <= OBJECT_BYTES
@@ -80,7 +83,7 @@ impl Writer {
         self.last = Some(*batch.header());
     }
 
-    /// What was gathered, if anything was; it is empty again.
+    /// Returns the collected object, if there is one, and resets the writer.
     pub(crate) fn finish(&mut self) -> Option<(Object, Bytes)> {
         let last = self.last.take()?;
         let bytes = self.bytes.split().freeze();
@@ -94,10 +97,10 @@ impl Writer {
     }
 }
 
-/// The batches of an object's content, in order.
+/// Splits an object's content into batches.
 ///
 /// # Errors
-/// What is no batch.
+/// A batch is malformed or truncated.
 pub(crate) fn batches(mut bytes: Bytes) -> Result<Vec<Batch>, String> {
     let mut batches = Vec::new();
     while !bytes.is_empty() {
@@ -111,8 +114,8 @@ pub(crate) fn batches(mut bytes: Bytes) -> Result<Vec<Batch>, String> {
     Ok(batches)
 }
 
-/// Of the objects that a place holds of a partition, those that lie one behind the other from `start` on, up to `end` at most. The
-/// first may begin earlier.
+/// Selects from the existing objects, `held`, a gapless run that starts at `start` and does not pass `end`. The first
+/// object may begin before `start`.
 pub(crate) fn chain(held: &[Object], start: u64, end: u64) -> Vec<Object> {
     let mut chain: Vec<Object> = Vec::new();
     let mut at = start;
@@ -148,28 +151,28 @@ mod tests {
     }
 
     #[test]
-    fn a_name_says_all_that_an_object_is() {
+    fn object_round_trips_through_its_name() {
         let object = object(5, 90, 2);
         assert_eq!(Object::parse(&object.name(), 9), Some(object.clone()));
-        assert_eq!(Object::parse(&object.name(), 8), None, "a part of it is not it: it is written anew");
+        assert_eq!(Object::parse(&object.name(), 8), None, "a truncated object must be written again");
         for wrong in ["", "5-90-2-90-9-ab", &object.name()[1..], "a-b-c-d-e-f"] {
             assert_eq!(Object::parse(wrong, 9), None, "{wrong:?}");
         }
     }
 
     #[test]
-    fn only_what_is_not_there_is_missing() {
+    fn chains_existing_objects() {
         let held = [object(0, 10, 1), object(10, 20, 1), object(10, 30, 1), object(40, 50, 1), object(30, 99, 2)];
         let ends = |start, end| chain(&held, start, end).iter().map(|object| object.end).collect::<Vec<_>>();
         assert_eq!(ends(0, 35), [10, 30], "the longest of those that begin there");
-        assert_eq!(ends(0, 20), [10, 20], "what came after the backup began is not of it");
+        assert_eq!(ends(0, 20), [10, 20], "objects past the end are not used");
         assert_eq!(ends(5, 30), [10, 30], "events before the start were deleted meanwhile");
         assert_eq!(ends(35, 99), [99]);
         assert!(ends(99, 120).is_empty() && ends(0, 5).is_empty());
     }
 
     #[test]
-    fn batches_come_back_as_they_were() {
+    fn batches_round_trip_through_an_object() {
         let one = batch(7, 3);
         let two = batch(10, 2);
         let late = batch(13, 1);

@@ -1,4 +1,4 @@
-//! Copies the events of one partition to a place: those that are not there yet.
+//! Copies one partition's events to the backup location, reusing the objects that are already there.
 
 use weft_sdk::{Client, ErrorCode, StartAt};
 
@@ -9,30 +9,30 @@ use crate::manifest::Partition;
 use crate::object::{Object, Writer, chain};
 use crate::{Place, Progress, aside, place};
 
-/// What it takes to copy a partition.
-pub(crate) struct Copy {
+/// The backup of one partition.
+pub(crate) struct Copy/*=>PartitionBackup*/ {
     pub(crate) client: Client,
-    pub(crate) place: Place,
-    /// The topic's folder there, and its name here.
-    pub(crate) folder: String,
+    pub(crate) location: Place,
+    /// The topic's directory in the backup location.
+    pub(crate) directory: String,
     pub(crate) topic: String,
     pub(crate) partition: usize,
-    /// Events `start..end` are wanted.
+    /// The offsets to copy are `start..end`.
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// Some of them go while others come.
+    /// Whether the topic is compacted, so that events can disappear during the copy.
     pub(crate) compacted: bool,
-    /// What has to be exported in addition to the events.
+    /// The delayed events and redeliveries to export in addition to the events.
     pub(crate) pending: Pending,
-    /// What the place has of the partition.
-    pub(crate) held: Vec<Object>,
+    /// The partition's objects that are already in the location.
+    pub(crate) held/*=>existing*/: Vec<Object>,
     pub(crate) progress: Progress,
     /// Bytes that were written.
     pub(crate) written: u64,
 }
 
 impl Copy {
-    /// Copies; returns what the partition consists of then, and the bytes that were written for it.
+    /// Copies the partition. Returns its manifest entry and the number of bytes written.
     pub(crate) async fn run(mut self) -> Result<(Partition, u64), Error> {
         let exported = self.export().await?;
         let objects = self.events().await?;
@@ -45,7 +45,7 @@ impl Copy {
             match self.go_on(before).await {
                 Ok(Some(objects)) => return Ok(objects),
                 Ok(None) => {}
-                // Events have been deleted because they were old, and the rest is still wanted.
+                // Retention has deleted the first events meanwhile. Continue from the new start.
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::OffsetTrimmed => {
                     let (start, _) = self.held_now().await?;
                     if start <= self.start {
@@ -59,12 +59,13 @@ impl Copy {
         Ok(Vec::new())
     }
 
-    /// Writes what comes behind these objects. `None` if the last of them is of another log: then it is forgotten.
-    async fn go_on(&mut self, mut objects: Vec<Object>) -> Result<Option<Vec<Object>>, Error> {
+    /// Writes the events that follow `objects`. If the last object is from a different log, drops it from the existing
+    /// objects and returns `None`.
+    async fn go_on/*=>copy_after*/(&mut self, mut objects: Vec<Object>) -> Result<Option<Vec<Object>>, Error> {
         let mut last = objects.last().cloned();
         let mut at = last.as_ref().map_or(self.start, |last| last.end);
-        // From the last event that is there: whether the log has the same one tells whether it is the same log. Nodes that were put
-        // back to older copies of their disks give offsets a second time.
+        // Reread the last saved event to check that this is the same log. A cluster whose disks were restored from
+        // older copies assigns the same offsets again.
         let from = if last.is_some() { at - 1 } else { at };
         let partition = u32::try_from(self.partition).expect("a topic has at most 1,024");
         let subscriber = self.client.subscriber(&self.topic).partition(partition);
@@ -84,14 +85,15 @@ impl Copy {
                 continue;
             }
             if !writer.takes(&stored.batch) {
-                objects.extend(self.write(&mut writer, self.folder.clone()).await?);
+                objects.extend(self.write(&mut writer, self.directory.clone()).await?);
             }
             gaps |= at < header.base_offset;
             at = header.end_offset();
             writer.push(&stored.batch);
             (self.progress)(stored.batch.bytes().len() as u64);
             if self.compacted && at >= self.end && std::mem::take(&mut gaps) {
-                // One that had gone before it was read may have a newer one of its key beyond the end. That is there by now.
+                // An event that was compacted away before it was read may have been superseded by one beyond the end.
+                // Extend the end to include it.
                 self.end = self.end.max(self.held_now().await?.1);
             }
         }
@@ -102,23 +104,23 @@ impl Copy {
             );
             return Err(Error::Refused(message));
         }
-        objects.extend(self.write(&mut writer, self.folder.clone()).await?);
+        objects.extend(self.write(&mut writer, self.directory.clone()).await?);
         Ok(Some(objects))
     }
 
-    /// Writes the gathered batches, if any, as an object in `folder`.
-    pub(crate) async fn write(&mut self, writer: &mut Writer, folder: String) -> Result<Option<Object>, Error> {
+    /// Writes the gathered batches, if any, as an object in `directory`.
+    pub(crate) async fn write(&mut self, writer: &mut Writer, directory: String) -> Result<Option<Object>, Error> {
         let mut full = std::mem::take(writer);
         let Some((object, bytes)) = aside(move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.place.put(&place::object(&folder, self.partition, &object), bytes).await?;
+        self.location.put(&place::object(&directory, self.partition, &object), bytes).await?;
         Ok(Some(object))
     }
 
-    /// The first offset that the partition has now, and the next to be given.
-    async fn held_now(&self) -> Result<(u64, u64), Error> {
+    /// Returns the partition's current start and end offsets.
+    async fn held_now/*=>current_offsets*/(&self) -> Result<(u64, u64), Error> {
         let described = answered(&self.client, &self.topic).await?;
         let held = described.partitions.get(self.partition);
-        Ok(held.map_or((0, 0), |place| (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default())))
+        Ok(held.map_or((0, 0), |partition| (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())))
     }
 }

@@ -23,12 +23,12 @@ const MANIFEST: &str = ".json";
 
 /// A backup location. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Place/*=>BackupLocation*/ {
     stores: Stores,
     url: Arc<str>,
 }
 
-/// The ways to reach a location's objects.
+/// The object stores through which a location is accessed.
 #[derive(Clone, Debug)]
 pub(crate) struct Stores {
     pub(crate) reader: Arc<dyn ObjectStore>,
@@ -119,7 +119,7 @@ impl Place {
     }
 
     /// Returns the objects in a topic's directory, by partition. Ignores all other files.
-    pub(crate) async fn held(&self, topic: &str) -> Result<BTreeMap<u32, Vec<Object>>, Error> {
+    pub(crate) async fn held/*=>list_objects*/(&self, topic: &str) -> Result<BTreeMap<u32, Vec<Object>>, Error> {
         let mut held = BTreeMap::<u32, Vec<Object>>::new();
         for (path, bytes) in self.list(topic).await? {
             let Some((directory, name)) = path.split_once('/') else { continue };
@@ -219,11 +219,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_a_place_lets_nobody_in() {
-        let refused = Place::open("https://me:5ec2e7@store/backups?key=5ec2e7", false).expect_err("it is no place");
+    fn errors_redact_credentials() {
+        let refused = Place::open("https://me:5ec2e7@store/backups?key=5ec2e7", false).expect_err("the scheme is unsupported");
         assert!(refused.to_string().contains("@store/backups") && !refused.to_string().contains("5ec2e7"), "{refused}");
         let source = "no answer from http://me:5ec2e7@store/backups?list-type=2, after 3 tries".into();
-        let said = explained(&object_store::Error::Generic { store: "S3", source });
-        assert!(said.contains("@store/backups?(left out) after 3 tries") && !said.contains("5ec2e7"), "{said}");
+        let message = explained(&object_store::Error::Generic { store: "S3", source });
+        assert!(message.contains("@store/backups?(left out) after 3 tries") && !message.contains("5ec2e7"), "{message}");
     }
 }

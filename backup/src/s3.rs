@@ -86,7 +86,8 @@ fn retry() -> Result<RetryConfig, Error> {
 fn with_tls(builder: AmazonS3Builder) -> AmazonS3Builder {
     // The HTTP client uses the process's default provider. An error means that one is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // The client fails to start on a system without CA certificates, even for plain HTTP, unless it is told to use none.
+    // The client fails to start on a system without CA certificates, even for plain HTTP, unless it is configured to
+    // use none.
     if rustls_native_certs::load_native_certs().certs.is_empty() {
         return builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true");
     }
@@ -104,11 +105,11 @@ fn missing(store: &AmazonS3Builder, machine: bool) -> Option<String> {
         has(Key::WebIdentityTokenFile) && has(Key::RoleArn),
         has(Key::ContainerCredentialsRelativeUri),
         has(Key::ContainerCredentialsFullUri) && has(Key::ContainerAuthorizationTokenFile),
-        // A public one wants none.
+        // A public bucket needs no credentials.
         store.get_config_value(&Key::SkipSignature).is_some_and(|skips| skips != "false"),
     ];
-    let is_well = missing.is_empty() || (missing.len() == keys.len() && others.contains(&true));
-    (!is_well).then(|| missing.join(" and "))
+    let is_complete = missing.is_empty() || (missing.len() == keys.len() && others.contains(&true));
+    (!is_complete).then(|| missing.join(" and "))
 }
 
 #[cfg(test)]
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_missing_are_named_before_anybody_is_asked() {
+    fn names_missing_credentials_without_a_request() {
         let id = Key::AccessKeyId;
         let secret = Key::SecretAccessKey;
         let role = Key::RoleArn;

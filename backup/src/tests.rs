@@ -1,4 +1,4 @@
-//! A place on a disk: what is written there is found again, and what is not as it was is named.
+//! Listing and verifying backups in a local directory.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ fn batch(base_offset: u64) -> Batch {
 }
 
 /// Writes a backup of two objects; returns their paths.
-async fn back_up(place: &Place, folder: &Path, id: &str) -> Vec<PathBuf> {
+async fn back_up(location: &Place, directory: &Path, id: &str) -> Vec<PathBuf> {
     let mut partition = Partition { end: 10, ..Partition::default() };
     let mut paths = Vec::new();
     for base_offset in [0, 5] {
@@ -30,8 +30,8 @@ async fn back_up(place: &Place, folder: &Path, id: &str) -> Vec<PathBuf> {
         writer.push(&batch(base_offset));
         let (object, bytes) = writer.finish().expect("it has a batch");
         let path = place::object(&place::topic(CLUSTER, 7), 0, &object);
-        place.put(&path, bytes).await.expect("written");
-        paths.push(folder.join(path.to_string()));
+        location.put(&path, bytes).await.expect("written");
+        paths.push(directory.join(path.to_string()));
         partition.objects.push(object);
     }
     let topic = Topic {
@@ -43,7 +43,7 @@ async fn back_up(place: &Place, folder: &Path, id: &str) -> Vec<PathBuf> {
         ..Topic::default()
     };
     let (_, text) = Manifest { topics: vec![topic], cluster: None }.write(id, 5, CLUSTER);
-    place.finish(id, text).await.expect("written");
+    location.finish(id, text).await.expect("written");
     paths
 }
 
@@ -52,42 +52,42 @@ fn silent() -> Progress {
 }
 
 #[tokio::test]
-async fn damage_is_named_with_what_is_lost() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let place = Place::open(folder.path().to_str().expect("a plain name"), true).expect("it is made");
-    let paths = back_up(&place, folder.path(), FIRST).await;
-    back_up(&place, folder.path(), SECOND).await;
-    let heads = list(&place).await.expect("two");
+async fn verify_reports_corrupt_objects_and_their_events() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let location = Place::open(directory.path().to_str().expect("a plain name"), true).expect("it is made");
+    let paths = back_up(&location, directory.path(), FIRST).await;
+    back_up(&location, directory.path(), SECOND).await;
+    let heads = list(&location).await.expect("two");
     assert_eq!(
         heads.iter().map(|head| (head.id.as_str(), head.events)).collect::<Vec<_>>(),
         [(FIRST, 10), (SECOND, 10)]
     );
-    let held = place.held(&place::topic(CLUSTER, 7)).await.expect("listed");
+    let held = location.held(&place::topic(CLUSTER, 7)).await.expect("listed");
     assert_eq!(held[&0].len(), 2, "the same events are there once");
-    let verified = verify(&place, None, silent()).await.expect("read");
+    let verified = verify(&location, None, silent()).await.expect("read");
     assert_eq!((verified.backups, verified.objects, verified.damaged.len()), (2, 2, 0));
 
     let mut bytes = std::fs::read(&paths[0]).expect("an object");
     bytes[150] ^= 4;
     std::fs::write(&paths[0], bytes).expect("damaged");
     std::fs::remove_file(&paths[1]).expect("removed");
-    std::fs::write(folder.path().join("backups/20260103T000000Z-00ab.json"), "").expect("an empty manifest");
-    let damaged = verify(&place, None, silent()).await.expect("read").damaged;
+    std::fs::write(directory.path().join("backups/20260103T000000Z-00ab.json"), "").expect("an empty manifest");
+    let damaged = verify(&location, None, silent()).await.expect("read").damaged;
     let whys: Vec<&str> = damaged.iter().map(|damage| damage.why.as_str()).collect();
     assert!(whys[0].contains("manifest of backup 20260103T"), "{whys:?}");
     assert!(whys[1].contains("SHA-256") && whys[2].contains("missing"), "{whys:?}");
     assert_eq!(damaged[2].events, "default/orders, partition 0, offsets 5 to 9");
     assert_eq!(damaged[2].backups, [FIRST, SECOND]);
-    assert!(matches!(list(&place).await, Err(Error::Damaged(_))));
+    assert!(matches!(list(&location).await, Err(Error::Damaged(_))));
 }
 
 #[tokio::test]
-async fn what_is_no_place_or_no_backup_is_told() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().to_str().expect("a plain name");
-    let place = Place::open(&format!("file://{path}"), false).expect("a folder");
-    assert!(matches!(list(&place).await, Err(Error::Missing(why)) if why.contains("holds no backup")));
-    assert!(matches!(place.manifest("x").await, Err(Error::Missing(why)) if why.contains("no backup \"x\"")));
+async fn reports_invalid_locations_and_missing_backups() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().to_str().expect("a plain name");
+    let location = Place::open(&format!("file://{path}"), false).expect("a directory");
+    assert!(matches!(list(&location).await, Err(Error::Missing(why)) if why.contains("holds no backup")));
+    assert!(matches!(location.manifest("x").await, Err(Error::Missing(why)) if why.contains("no backup \"x\"")));
     let refused = |url: &str| Place::open(url, false).map(drop).expect_err("it is none").to_string();
     assert!(refused(&format!("{path}/none")).contains("no such directory"));
     assert!(refused("gs://bucket").contains("s3://BUCKET/PREFIX"));
@@ -97,10 +97,10 @@ async fn what_is_no_place_or_no_backup_is_told() {
 #[tokio::test]
 async fn ignores_stray_files() {
     let directory = tempfile::tempdir().expect("a directory");
-    let place = Place::open(directory.path().to_str().expect("a plain name"), true).expect("it is created");
-    let paths = back_up(&place, directory.path(), FIRST).await;
+    let location = Place::open(directory.path().to_str().expect("a plain name"), true).expect("it is created");
+    let paths = back_up(&location, directory.path(), FIRST).await;
     let topic = place::topic(CLUSTER, 7);
-    let held = place.held(&topic).await.expect("listed");
+    let held = location.held(&topic).await.expect("listed");
 
     let backups = directory.path().join("backups");
     std::fs::create_dir(backups.join(".AppleDouble")).expect("created");
@@ -113,9 +113,9 @@ async fn ignores_stray_files() {
     }
     std::fs::write(paths[0].with_file_name("Icon\r"), "").expect("written");
 
-    let heads = list(&place).await.expect("listed");
+    let heads = list(&location).await.expect("listed");
     assert_eq!(heads.iter().map(|head| head.id.as_str()).collect::<Vec<_>>(), [FIRST]);
-    assert_eq!(place.held(&topic).await.expect("listed"), held);
-    let verified = verify(&place, None, silent()).await.expect("read");
+    assert_eq!(location.held(&topic).await.expect("listed"), held);
+    let verified = verify(&location, None, silent()).await.expect("read");
     assert_eq!((verified.backups, verified.damaged.len()), (1, 0));
 }

@@ -1,4 +1,4 @@
-//! Reads everything that backups consist of, and says what is not as it was written.
+//! Checks the objects of backups against their sizes and hashes.
 
 use std::collections::BTreeMap;
 
@@ -11,50 +11,50 @@ use crate::manifest::Topic;
 use crate::object::Object;
 use crate::{AT_ONCE, Place, Progress, place};
 
-/// An object that is damaged or missing.
+/// An object that is corrupt or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// Where it is, or should be.
+pub struct Damage/*=>CorruptObject*/ {
+    /// The object's path in the location.
     pub path: String,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub why: String,
-    /// What is lost with it, for a person; empty: a whole backup.
+    /// A description of the affected events. Empty for a manifest, which affects its whole backup.
     pub events: String,
     /// The backups that need it.
     pub backups: Vec<String>,
 }
 
-/// What was found.
+/// The result of [`verify`].
 #[derive(Clone, Debug, Default)]
-pub struct Verified {
-    /// Backups that were looked at.
+pub struct Verified/*=>VerifyReport*/ {
+    /// The number of backups checked.
     pub backups: usize,
-    /// Objects that were read.
+    /// The number of objects checked.
     pub objects: usize,
-    /// Those with a fault, by their paths.
+    /// The corrupt manifests, then the corrupt or missing objects in order of their paths.
     pub damaged: Vec<Damage>,
 }
 
-/// What is to be read, and who needs it.
-struct Needed {
+/// An object to check, and the backups that need it.
+struct Needed/*=>RequiredObject*/ {
     object: Object,
     events: String,
     backups: Vec<String>,
 }
 
-/// Reads all objects of a backup, or of all backups of a place (`None`).
+/// Checks all objects of one backup, or of all backups in the location with `None`.
 ///
 /// # Errors
-/// The place cannot be read, or holds no such backup. Damage is no error.
-pub async fn verify(place: &Place, backup: Option<&str>, progress: Progress) -> Result<Verified, Error> {
+/// The location cannot be read, or the backup does not exist. Corruption is reported in the result instead.
+pub async fn verify(location: &Place, backup: Option<&str>, progress: Progress) -> Result<Verified, Error> {
     let ids = match backup {
         Some(id) => vec![id.to_owned()],
-        None => place.backups().await?,
+        None => location.backups().await?,
     };
     let mut verified = Verified { backups: ids.len(), ..Verified::default() };
     let mut objects = Objects::default();
     for id in ids {
-        let (head, manifest) = match place.manifest(&id).await {
+        let (head, manifest) = match location.manifest(&id).await {
             Ok(read) => read,
             Err(Error::Damaged(why)) => {
                 let path = format!("backups/{id}.json");
@@ -69,19 +69,19 @@ pub async fn verify(place: &Place, backup: Option<&str>, progress: Progress) -> 
         }
     }
     verified.objects = objects.0.len();
-    verified.damaged.extend(objects.damaged(place, &progress).await?);
+    verified.damaged.extend(objects.damaged(location, &progress).await?);
     Ok(verified)
 }
 
-/// Objects that are to be read, each once.
+/// The objects to check. One that several backups share is read once.
 #[derive(Default)]
 pub(crate) struct Objects(BTreeMap<Path, Needed>);
 
 impl Objects {
-    /// Adds those of a topic of a backup. `folder`: where its events are in the place.
-    pub(crate) fn add(&mut self, topic: &Topic, folder: &str, backup: &str) {
+    /// Adds the objects of a topic, whose events are in `directory`.
+    pub(crate) fn add(&mut self, topic: &Topic, directory: &str, backup: &str) {
         for (partition, object) in topic.objects() {
-            let entry = self.0.entry(place::object(folder, partition, object)).or_insert_with(|| Needed {
+            let entry = self.0.entry(place::object(directory, partition, object)).or_insert_with(|| Needed {
                 object: object.clone(),
                 events: format!(
                     "{}, partition {partition}, offsets {} to {}",
@@ -94,7 +94,7 @@ impl Objects {
             entry.backups.push(backup.to_owned());
         }
         for (partition, object) in topic.delayed_objects() {
-            let path = place::object(&place::delayed(folder), partition, object);
+            let path = place::object(&place::delayed(directory), partition, object);
             let entry = self.0.entry(path).or_insert_with(|| Needed {
                 object: object.clone(),
                 events: format!("{}, partition {partition}, delayed events", topic.full_name()),
@@ -104,14 +104,14 @@ impl Objects {
         }
     }
 
-    /// Reads them all, and returns those with a fault, by their paths.
-    pub(crate) async fn damaged(self, place: &Place, progress: &Progress) -> Result<Vec<Damage>, Error> {
+    /// Reads all objects, and returns the corrupt or missing ones in order of their paths.
+    pub(crate) async fn damaged(self, location: &Place, progress: &Progress) -> Result<Vec<Damage>, Error> {
         let check = |(path, needed): (Path, Needed)| {
-            let place = place.clone();
+            let location = location.clone();
             let progress = progress.clone();
             let checking =
-                AbortOnDropHandle::new(tokio::spawn(async move { look(&place, path, needed, &progress).await }));
-            async move { checking.await.expect("checks do not panic, and nobody else aborts them") }
+                AbortOnDropHandle::new(tokio::spawn(async move { look(&location, path, needed, &progress).await }));
+            async move { checking.await.expect("checks do not panic, and are not aborted elsewhere") }
         };
         let mut checks = futures::stream::iter(self.0).map(check).buffered(AT_ONCE);
         let mut damaged = Vec::new();
@@ -122,8 +122,8 @@ impl Objects {
     }
 }
 
-async fn look(place: &Place, path: Path, needed: Needed, progress: &Progress) -> Result<Option<Damage>, Error> {
-    let why = match place.get(&path).await? {
+async fn look/*=>check_object*/(location: &Place, path: Path, needed: Needed, progress: &Progress) -> Result<Option<Damage>, Error> {
+    let why = match location.get(&path).await? {
         None => "it is missing".to_owned(),
         Some(bytes) => {
             progress(bytes.len() as u64);

@@ -12,15 +12,15 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the batches of an object, after checking its hash.
 pub(super) async fn read_object(
-    place: &Place,
-    folder: &str,
+    location: &Place,
+    directory: &str,
     partition: u32,
     object: &Object,
 ) -> Result<Vec<Batch>, Error> {
-    let path = place::object(folder, partition as usize, object);
+    let path = place::object(directory, partition as usize, object);
     let damaged =
         |why: String| Error::Damaged(format!("{path}: {why}; `weft backup verify` lists all corrupt objects"));
-    let bytes = place.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
+    let bytes = location.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
     let object = object.clone();
     aside(move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
 }

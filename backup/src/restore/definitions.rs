@@ -1,4 +1,4 @@
-//! Brings back what the registry held: settings, schemas, groups and where they were, and what works with events.
+//! Restores cluster metadata: topic settings, schemas, groups and their cursors, handlers, roles, services and quotas.
 
 use serde_json::Value;
 use weft_proto::v1;
@@ -13,14 +13,14 @@ use crate::error::Error;
 use crate::manifest::{Cluster, Group};
 use crate::message::{Named, read};
 
-/// Ranges of events that are settled with one request.
+/// Maximum number of offset ranges in one settle request.
 const RANGES: usize = 256;
-/// The role that is always there.
+/// The built-in role, which is not restored.
 const ADMIN: &str = "admin";
 
-/// What was refused, if anything was.
-pub(super) fn refusal<T>(what: String, outcome: Result<T, Refusal>) -> Option<String> {
-    outcome.err().map(|error| format!("{what}: {error}"))
+/// Formats the error of `outcome`, if any, for the restore's report.
+pub(super) fn refusal<T>(subject: String, outcome: Result<T, Refusal>) -> Option<String> {
+    outcome.err().map(|error| format!("{subject}: {error}"))
 }
 
 fn message<M: Named>(json: &Value) -> Result<M, Error> {
@@ -42,20 +42,21 @@ pub(super) async fn topic(target: &Target) -> Result<Vec<String>, Error> {
     }
     let mut settings: v1::ConfigureTopicRequest = message(&target.source.settings)?;
     settings.retention = target.settings.retention;
-    // Retention comes behind the groups, and without one of them not whole: what all others have handled would go before it is read.
+    // Retention is set after the groups. If a group is missing, retention of acked events stays off, or it would delete
+    // events that this group has not consumed.
     if refused.len() > without_groups
         && let Some(retention) = &mut settings.retention
         && retention.acked.take() == Some(true)
     {
-        refused.push(format!("retention of what is acked in topic {name}: one of its groups is missing"));
+        refused.push(format!("retention of acked events in topic {name}: one of its groups is missing"));
     }
-    // One that was there may take larger events than the backup's did.
+    // An existing topic may have a higher event size limit than the backup, and the limit cannot be lowered.
     let change = v1::ConfigureTopicRequest { name: target.name.clone(), event_bytes_max: None, ..settings };
     refused.extend(refusal(format!("settings of topic {name}"), topics.change(change).await));
     Ok(refused)
 }
 
-/// All versions that the topic does not have yet, then the rule for the next one.
+/// Adds the schema versions that the topic lacks, then sets its compatibility rule.
 async fn set_schemas(target: &Target, versions: Vec<v1::Schema>) -> Result<(), Refusal> {
     let Some(newest) = versions.last().cloned() else { return Ok(()) };
     let schemas = target.client.schemas();
@@ -157,7 +158,7 @@ pub(super) async fn handlers(target: &Target) -> Result<Vec<String>, Error> {
     Ok(refused)
 }
 
-/// Roles, grants, the settings of services, and last of all quotas: they would hold up the rest.
+/// Restores roles, grants, services and quotas. Quotas come last, because they could block the rest.
 pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
     let access = client.access();
     let mut refused = Vec::new();

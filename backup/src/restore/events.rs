@@ -1,7 +1,7 @@
 //! Restores a topic by publishing its events again, so they get new offsets and log times. See `exact` for the usual way.
 //!
-//! Their producer has a name that says what is restored, so it has the same id each time, and the events of a partition are numbered from
-//! 0. Shards refuse numbers that they have.
+//! The producer's name is derived from the backup and the topic, so every attempt gets the same producer ID. Each
+//! partition's events are numbered from 0, and shards deduplicate the sequences that an earlier attempt stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,20 +20,21 @@ use crate::error::Error;
 use crate::object::Object;
 use crate::{AT_ONCE, Place, Progress, aside};
 
-/// The producer of all that this backup brings to a topic.
+/// Opens the named producer that restores one topic of a backup.
 pub(super) async fn producer(target: &Target, backup: &str) -> Result<Producer, Error> {
     let name = format!("restore.{backup}.{}", target.source.id);
     Ok(target.client.producer(&target.name).name(name).first_session().open().await?)
 }
 
-/// Makes the topic if it is not there, and copies what is missing. `turns`: a partition has one while it is copied.
+/// Creates the topic if necessary, and publishes the events that it lacks. Each partition holds one of `permits` while
+/// it is copied.
 pub(super) async fn copy(
     target: &Target,
-    place: &Place,
+    location: &Place,
     backup: &str,
     append: bool,
     progress: &Progress,
-    turns: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
 ) -> Result<Copied, Error> {
     let settings = &target.settings;
     let topics = target.client.topics();
@@ -56,8 +57,8 @@ pub(super) async fn copy(
     let copies = target.source.partitions.iter().enumerate().map(|(index, partition)| {
         let number = u32::try_from(index).expect("a topic has at most 1,024");
         let copy = Copy {
-            place: place.clone(),
-            folder: target.folder.clone(),
+            location: location.clone(),
+            directory: target.directory.clone(),
             partition: number,
             event_bytes_max: settings.event_bytes_max,
             stored: stored.get(&number).copied().unwrap_or(0),
@@ -68,12 +69,12 @@ pub(super) async fn copy(
     });
     let copies: Vec<_> = copies.collect();
     let run = |(copy, objects): (Copy, Vec<Object>)| {
-        let turn = turns.clone().acquire_owned();
+        let permit = permits.clone().acquire_owned();
         let copying = AbortOnDropHandle::new(tokio::spawn(async move {
-            let _turn = turn.await.expect("nobody closes it");
+            let _permit = permit.await.expect("the semaphore is never closed");
             copy.run(objects).await
         }));
-        async move { copying.await.expect("copies do not panic, and nobody else aborts them") }
+        async move { copying.await.expect("copies do not panic, and are not aborted elsewhere") }
     };
     let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
     let mut counts = BTreeMap::new();
@@ -91,15 +92,15 @@ pub(super) async fn copy(
     Ok(total)
 }
 
-/// Whether the events of each partition are its first: somebody may have published in between, and groups would begin at the wrong
-/// ones.
-async fn stand_alone(target: &Target, counts: &BTreeMap<u32, u64>, id: u64) -> Result<(), Error> {
-    for place in answered(&target.client, &target.name).await?.partitions {
-        let count = counts.get(&place.partition).copied().unwrap_or(0);
-        if count == 0 || place.end_offset == Some(count) {
+/// Checks that the restored events are the first in each partition. If another client published in between, the groups
+/// would resume at the wrong events.
+async fn stand_alone/*=>check_not_interleaved*/(target: &Target, counts: &BTreeMap<u32, u64>, id: u64) -> Result<(), Error> {
+    for partition in answered(&target.client, &target.name).await?.partitions {
+        let count = counts.get(&partition.partition).copied().unwrap_or(0);
+        if count == 0 || partition.end_offset == Some(count) {
             continue;
         }
-        let subscriber = target.client.subscriber(&target.name).partition(place.partition);
+        let subscriber = target.client.subscriber(&target.name).partition(partition.partition);
         let mut observer = subscriber.start(StartAt::Offset(count - 1)).until_end().observe().await?;
         let last = observer.next_batch().await?.map(|found| *found.batch.header());
         let is_last = |header: weft_batch::Header| {
@@ -119,20 +120,20 @@ async fn stand_alone(target: &Target, counts: &BTreeMap<u32, u64>, id: u64) -> R
     Ok(())
 }
 
-/// One partition.
-struct Copy {
-    place: Place,
-    folder: String,
+/// Republishes one partition.
+struct Copy/*=>PartitionRepublish*/ {
+    location: Place,
+    directory: String,
     partition: u32,
     event_bytes_max: u32,
-    /// Events that are there already.
+    /// The number of events that an earlier attempt stored.
     stored: u64,
     producer: Producer,
     progress: Progress,
 }
 
 impl Copy {
-    /// Returns the partition's number, and what it holds of these objects afterwards.
+    /// Publishes the objects' missing events. Returns the partition's number and its counts.
     async fn run(&self, objects: Vec<Object>) -> Result<(u32, Copied), Error> {
         let mut number = 0;
         let mut replaced = 0;
@@ -148,12 +149,12 @@ impl Copy {
 
     /// Publishes an object whose first event has the sequence number `number`. Returns the number of replaced records.
     async fn object(&self, object: &Object, mut number: u64) -> Result<u64, Error> {
-        let batches = read_object(&self.place, &self.folder, self.partition, object).await?;
+        let batches = read_object(&self.location, &self.directory, self.partition, object).await?;
         let event_bytes_max = self.event_bytes_max;
         let checked: Result<Vec<(Batch, u64)>, BatchError> =
             aside(move || batches.into_iter().map(|batch| illegal::replace(batch, event_bytes_max)).collect()).await;
         let damaged =
-            |error: BatchError| Error::Damaged(format!("{}, partition {}: {error}", self.folder, self.partition));
+            |error: BatchError| Error::Damaged(format!("{}, partition {}: {error}", self.directory, self.partition));
         let checked = checked.map_err(damaged)?;
         let mut replaced = 0;
         for (batch, replacements) in checked {
@@ -164,30 +165,30 @@ impl Copy {
             number += u64::from(batch.count());
             (self.progress)(batch.bytes().len() as u64);
         }
-        // What is refused is not tried to its end.
+        // Stop early if a batch has been rejected.
         self.producer.failure().map_or(Ok(replaced), |error| Err(error.into()))
     }
 }
 
-/// How many events of the producer `id` each partition has.
+/// Returns how many events of the producer `id` each partition holds.
 ///
 /// # Errors
-/// `Refused` if a partition holds events of somebody else, and nothing is to be put behind them.
+/// `Refused` if a partition holds other events and `append` is not set.
 pub(super) async fn stored(
     target: &Target,
     described: &TopicDescription,
     id: u64,
     append: bool,
 ) -> Result<BTreeMap<u32, u64>, Error> {
-    let ask = |place: &weft_sdk::PartitionDescription| {
+    let query = |description: &weft_sdk::PartitionDescription| {
         let client = target.client.clone();
         let topic = target.name.clone();
-        let partition = place.partition;
-        let held = (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default());
+        let partition = description.partition;
+        let held = (description.start_offset.unwrap_or_default(), description.end_offset.unwrap_or_default());
         async move { (partition, stored_in(&client, &topic, partition, held, id, append).await) }
     };
-    let asked: Vec<_> = described.partitions.iter().map(ask).collect();
-    let mut answers = futures::stream::iter(asked).buffer_unordered(AT_ONCE);
+    let queries: Vec<_> = described.partitions.iter().map(query).collect();
+    let mut answers = futures::stream::iter(queries).buffer_unordered(AT_ONCE);
     let mut stored = BTreeMap::new();
     while let Some((partition, count)) = answers.next().await {
         stored.insert(partition, count?.ok_or_else(|| target.foreign_events(partition))?);
@@ -195,7 +196,7 @@ pub(super) async fn stored(
     Ok(stored)
 }
 
-/// `None`: it holds others.
+/// Counts the producer's events in one partition. Returns `None` if it holds other events and `append` is not set.
 async fn stored_in(
     client: &Client,
     topic: &str,
@@ -207,7 +208,8 @@ async fn stored_in(
     if start == end {
         return Ok((append || end == 0).then_some(0));
     }
-    // Whose the last event is says it, unless others may have written in between.
+    // The last event's sequence gives the count. With `append`, other events may follow it, so the whole partition is
+    // read.
     let from = if append { start } else { end - 1 };
     let subscriber = client.subscriber(topic).partition(partition).start(StartAt::Offset(from)).until_end();
     let mut observer = subscriber.observe().await?;

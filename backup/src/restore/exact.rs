@@ -72,18 +72,18 @@ pub(super) async fn can_resume(target: &Target, described: &TopicDescription) ->
     Ok(true)
 }
 
-/// Restores the events that a topic does not have yet. Each partition holds one of `turns` meanwhile.
+/// Restores the events that a topic does not have yet. Each partition holds one of `permits` meanwhile.
 pub(super) async fn copy(
     target: &Target,
-    place: &Place,
+    location: &Place,
     progress: &Progress,
-    turns: &Semaphore,
+    permits: &Semaphore,
 ) -> Result<Copied, Error> {
     let described = answered(&target.client, &target.name).await?;
     let starts = &first_offsets(target)?;
     let copies = described.partitions.iter().zip(&target.source.partitions).map(|(held, saved)| async move {
-        let _turn = turns.acquire().await.expect("the semaphore is never closed");
-        let restore = PartitionRestore { target, place, progress, index: held.partition, saved };
+        let _permit = permits.acquire().await.expect("the semaphore is never closed");
+        let restore = PartitionRestore { target, location, progress, index: held.partition, saved };
         restore.events(starts[held.partition as usize], held.end_offset() > 0).await
     });
     let mut copies = futures::stream::iter(copies).buffer_unordered(AT_ONCE);
@@ -111,16 +111,16 @@ fn first_offsets(target: &Target) -> Result<Vec<u64>, Error> {
 }
 
 /// Restores a topic's delayed events. Those that are due by now are delivered immediately.
-pub(super) async fn copy_delayed(target: &Target, place: &Place, progress: &Progress) -> Result<(), Error> {
+pub(super) async fn copy_delayed(target: &Target, location: &Place, progress: &Progress) -> Result<(), Error> {
     for (saved, index) in target.source.partitions.iter().zip(0..) {
-        PartitionRestore { target, place, progress, index, saved }.delayed().await?;
+        PartitionRestore { target, location, progress, index, saved }.delayed().await?;
     }
     Ok(())
 }
 
 struct PartitionRestore<'a> {
     target: &'a Target,
-    place: &'a Place,
+    location: &'a Place,
     progress: &'a Progress,
     index: u32,
     saved: &'a Partition,
@@ -136,7 +136,7 @@ impl PartitionRestore<'_> {
         let from = start.max(stored);
         let mut chunker = Chunker::default();
         for object in self.saved.objects.iter().filter(|object| object.end > from) {
-            let batches = read_object(self.place, &self.target.folder, self.index, object).await?;
+            let batches = read_object(self.location, &self.target.directory, self.index, object).await?;
             for batch in batches.iter().filter(|batch| batch.header().end_offset() > from) {
                 copied.oldest_ms.get_or_insert(batch.header().log_time_ms);
                 if let Some(full) = chunker.push(batch) {
@@ -154,11 +154,11 @@ impl PartitionRestore<'_> {
     }
 
     async fn delayed(&self) -> Result<(), Error> {
-        let folder = place::delayed(&self.target.folder);
+        let directory = place::delayed(&self.target.directory);
         let send = |delayed| self.send(RestoreChunk { delayed, ..RestoreChunk::default() });
         let mut chunker = Chunker::default();
         for object in &self.saved.delayed {
-            for batch in read_object(self.place, &folder, self.index, object).await? {
+            for batch in read_object(self.location, &directory, self.index, object).await? {
                 if let Some(full) = chunker.push(&batch) {
                     send(full).await?;
                 }

@@ -1,6 +1,6 @@
 //! Replaces records that a publish stream rejects. Releases before feature level 3 stored packed records unchecked.
 //!
-//! They are not left out, because resuming a restore and positioning groups both count events.
+//! They are not dropped, because resuming a restore and positioning groups both count events.
 
 use bytes::Bytes;
 use prost::Message;
@@ -18,11 +18,11 @@ pub(super) fn replace(batch: Batch, event_bytes_max: u32) -> Result<(Batch, u64)
         return Ok((batch, 0));
     }
     let mut packer = Packer::new(Limits { batch_bytes: BATCH_BYTES_MAX, ..Limits::default() });
-    let has_room = batch.plain_len() + OVERHEAD_BYTES * batch.count() as usize <= BATCH_BYTES_MAX;
+    let has_capacity = batch.plain_len() + OVERHEAD_BYTES * batch.count() as usize <= BATCH_BYTES_MAX;
     let mut replaced = 0;
     for (envelope, (_, mut record)) in batch.envelopes().zip(batch.records()?) {
         if !is_legal(&record) {
-            let fits = has_room && record.len() + OVERHEAD_BYTES <= event_bytes_max as usize;
+            let fits = has_capacity && record.len() + OVERHEAD_BYTES <= event_bytes_max as usize;
             let data = if fits { record } else { Bytes::new() };
             record = Event { data, ..Event::default() }.encode_to_vec().into();
             replaced += 1;

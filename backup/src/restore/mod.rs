@@ -22,69 +22,70 @@ use crate::manifest::Partition;
 use crate::{AT_ONCE, Place, Progress};
 use plan::{Method, Plan, Target};
 
-/// Topics whose events are restored at a time: one with few partitions does not keep a cluster busy. The producer of each holds up to
-/// 32 MiB.
-const TOPICS_AT_ONCE: usize = 4;
+/// Maximum number of topics that are restored concurrently. One topic with few partitions would not keep a cluster
+/// busy. Each topic's producer buffers up to 32 MiB.
+const TOPICS_AT_ONCE/*=>CONCURRENT_TOPICS_MAX*/: usize = 4;
 
-/// What is to be restored, and where to.
+/// The options of a restore.
 #[derive(Clone, Debug, Default)]
-pub struct Restore {
-    /// The backup's id; `None`: the newest.
+pub struct Restore/*=>RestoreOptions*/ {
+    /// The backup's ID, or `None` for the newest.
     pub backup: Option<String>,
-    /// Names of topics in the client's namespace; none: everything.
+    /// The topics to restore, in the client's namespace. If empty, everything is restored.
     pub topics: Vec<String>,
-    /// Names of topics in the client's namespace that are left out.
+    /// Topics of the client's namespace to omit.
     pub exclude: Vec<String>,
-    /// Another name for the one topic that is restored.
+    /// A new name, if a single topic is restored.
     pub name: Option<String>,
-    /// What the names of topics begin with then.
+    /// A prefix for the names of the restored topics.
     pub prefix: String,
-    /// The namespace that topics go to; `None`: the one that each was in.
+    /// The target namespace, or `None` to keep each topic's own.
     pub into: Option<String>,
-    /// Events go behind those that a topic holds; its settings and groups stay as they are.
+    /// Appends the events to existing topics, whose settings and groups stay unchanged.
     pub append: bool,
-    /// The events are not read once before anything is changed: a damaged object ends the restore when it comes to it.
+    /// Skips verifying the objects up front. A corrupt object then stops the restore partway.
     pub no_verify: bool,
     /// Topics get no retention policy, so events that have become too old since the backup are not deleted.
     pub no_retention: bool,
 }
 
 impl Restore {
-    /// Whether topics stand beside those that they were. Copies get no handlers and no schedules: those of the first do their work.
-    fn is_beside(&self) -> bool {
+    /// Returns whether topics are restored under a new name or namespace. Such copies get no handlers or schedules,
+    /// which would duplicate the work of the originals'.
+    fn is_beside/*=>is_copy*/(&self) -> bool {
         self.name.is_some() || !self.prefix.is_empty() || self.into.is_some()
     }
 }
 
-/// What was restored.
+/// The result of [`restore`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Restored {
+pub struct Restored/*=>RestoreReport*/ {
     /// The backup's id.
     pub backup: String,
-    /// Topics.
+    /// The number of topics.
     pub topics: usize,
-    /// Events that the topics have from this backup now.
+    /// The number of the backup's events that the topics now hold.
     pub events: u64,
-    /// Those of them that an earlier try had stored.
+    /// How many of those an earlier attempt had already stored.
     pub before: u64,
     /// Topics whose events were renumbered, because the offsets could not be kept. Their groups resume at the same events.
     pub moved: Vec<String>,
-    /// Definitions that the cluster has refused, and why.
+    /// The definitions that the cluster rejected, each with the reason.
     pub refused: Vec<String>,
-    /// What differs from the backup, as sentences for the operator.
+    /// Warnings for the operator about differences from the backup.
     pub warnings: Vec<String>,
 }
 
-/// Restores. All is looked at first: what cannot be restored changes nothing. One that breaks off goes on where it was when it is
-/// begun again, and stores no event twice.
+/// Restores a backup. The plan is validated first, so a restore that cannot succeed changes nothing. An interrupted
+/// restore resumes when it is repeated, and stores no event twice.
 ///
 /// # Errors
-/// `Refused` names the topic that has other partitions or holds other events, and what would help; `Damaged` the object that is
-/// missing or not as it was; those of the cluster and the place.
-pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: Progress) -> Result<Restored, Error> {
-    let plan = Plan::make(client, place, what).await?;
-    if !what.no_verify {
-        plan.verify(place, &progress).await?;
+/// `Refused` if an existing topic has a different layout or foreign events, and `Damaged` if an object is missing or
+/// corrupt. Errors of the cluster and the location are passed on.
+pub async fn restore(client: &Client, location: &Place, options: &Restore, progress: Progress) -> Result<Restored, Error> {
+    let plan = Plan::make(client, location, options).await?;
+    if !options.no_verify {
+        plan.verify(location, &progress).await?;
     }
     let mut restored = Restored {
         backup: plan.backup.clone(),
@@ -94,15 +95,15 @@ pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: P
     };
     exact::create_topics(client, &plan.targets).await?;
 
-    let turns = Arc::new(Semaphore::new(AT_ONCE));
+    let permits = Arc::new(Semaphore::new(AT_ONCE));
     let copies = plan.targets.iter().map(|target| {
         let backup = &plan.backup;
         let progress = &progress;
-        let turns = &turns;
+        let permits = &permits;
         async move {
             let copied = match target.method {
-                Method::Exact => exact::copy(target, place, progress, turns).await,
-                Method::Republish => events::copy(target, place, backup, what.append, progress, turns).await,
+                Method::Exact => exact::copy(target, location, progress, permits).await,
+                Method::Republish => events::copy(target, location, backup, options.append, progress, permits).await,
             };
             copied.map(|copied| (target, copied))
         }
@@ -122,24 +123,24 @@ pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: P
         }
     }
 
-    for target in plan.targets.iter().filter(|_| !what.append) {
+    for target in plan.targets.iter().filter(|_| !options.append) {
         if target.method == Method::Republish && target.source.partitions.iter().any(has_gaps) {
             restored.moved.push(target.full_name());
         }
         restored.refused.extend(definitions::topic(target).await?);
-        kafka_groups::restore(target, what.is_beside(), &mut restored).await;
+        kafka_groups::restore(target, options.is_beside(), &mut restored).await;
     }
     // Everything that publishes comes after all events, because it can publish to another topic.
     for target in &plan.targets {
         match target.method {
-            Method::Exact => exact::copy_delayed(target, place, &progress).await?,
+            Method::Exact => exact::copy_delayed(target, location, &progress).await?,
             Method::Republish if target.source.delayed_objects().next().is_some() => {
                 restored.warnings.push(format!("the delayed events of topic {} were not restored", target.full_name()));
             }
             Method::Republish => {}
         }
     }
-    if !what.append && !what.is_beside() {
+    if !options.append && !options.is_beside() {
         for target in &plan.targets {
             schedules::restore(target, now_ms(), &mut restored).await?;
         }
@@ -155,9 +156,9 @@ pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: P
 
 /// The result of restoring a topic's events.
 #[derive(Default)]
-struct Copied {
+struct Copied/*=>CopyStats*/ {
     events: u64,
-    /// Those that an earlier attempt had stored.
+    /// The events that an earlier attempt had stored.
     before: u64,
     /// Records that this attempt replaced, because they are not legal events.
     replaced: u64,
@@ -190,19 +191,20 @@ fn now_ms() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// How often a change is asked for whose outcome got lost.
+/// Maximum number of attempts of a change whose outcome is unknown.
 const TRIES: usize = 5;
 
-/// Asks for a change until it is known what has come of it. If it was made the first time, the answer says that it is there.
-async fn known<T, F>(ask: impl Fn() -> F) -> Result<T, weft_sdk::Error>
+/// Retries a change while its outcome is unknown. If an earlier attempt took effect, the result is an "already exists"
+/// error, which the caller must accept.
+async fn known/*=>retry_unknown_outcome*/<T, F>(request: impl Fn() -> F) -> Result<T, weft_sdk::Error>
 where
     F: Future<Output = Result<T, weft_sdk::Error>>,
 {
     for _ in 1..TRIES {
-        match ask().await {
+        match request().await {
             Err(error) if error.retry() == Retry::IfIdempotent => {}
-            known => return known,
+            outcome => return outcome,
         }
     }
-    ask().await
+    request().await
 }

@@ -1,4 +1,4 @@
-//! Looks at everything that a restore needs before anything is changed.
+//! Plans a restore, and validates it before anything is changed.
 
 use std::collections::BTreeMap;
 
@@ -14,26 +14,26 @@ use crate::object::sha256;
 use crate::verify::Objects;
 use crate::{BACKUPS_LEVEL, Damage, Place, Progress, list, place};
 
-/// What republishing means for a topic.
+/// The warning for a topic that is restored by republishing.
 const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
 
-/// What goes where.
-pub(super) struct Plan {
+/// The topics and metadata to restore.
+pub(super) struct Plan/*=>RestorePlan*/ {
     pub(super) backup: String,
     pub(super) targets: Vec<Target>,
-    /// What belongs to no topic, if it is to be restored.
+    /// The metadata that belongs to no topic, if it is to be restored.
     pub(super) cluster: Option<Cluster>,
     pub(super) warnings: Vec<String>,
 }
 
-/// A topic of a backup, and the one that it becomes.
-pub(super) struct Target {
-    /// Of the namespace that the topic is in.
+/// A topic in the backup, and the topic that it is restored to.
+pub(super) struct Target/*=>TopicRestore*/ {
+    /// A client for the target namespace.
     pub(super) client: Client,
     pub(super) name: String,
     pub(super) source: Topic,
-    /// Where its events are in the place.
-    pub(super) folder: String,
+    /// The directory of its events in the backup location.
+    pub(super) directory: String,
     /// The settings that it gets.
     pub(super) settings: v1::Topic,
     /// Identifies the backup of this topic to its partitions.
@@ -51,7 +51,7 @@ pub(super) enum Method {
 }
 
 impl Target {
-    /// As people write it.
+    /// Returns `NAMESPACE/NAME`.
     pub(super) fn full_name(&self) -> String {
         format!("{}/{}", self.client.namespace(), self.name)
     }
@@ -67,36 +67,36 @@ impl Target {
 }
 
 impl Plan {
-    pub(super) async fn make(client: &Client, place: &Place, what: &Restore) -> Result<Plan, Error> {
-        let backup = match &what.backup {
+    pub(super) async fn make(client: &Client, location: &Place, options: &Restore) -> Result<Plan, Error> {
+        let backup = match &options.backup {
             Some(id) => id.clone(),
-            None => list(place).await?.pop().map(|newest| newest.id).unwrap_or_default(),
+            None => list(location).await?.pop().map(|newest| newest.id).unwrap_or_default(),
         };
-        let (head, manifest) = place.manifest(&backup).await?;
+        let (head, manifest) = location.manifest(&backup).await?;
         let Manifest { topics, cluster } = manifest;
-        let cluster = cluster.filter(|_| what.topics.is_empty() && !what.append && !what.is_beside());
-        let topics = without(topics, client.namespace(), &what.exclude, &backup)?;
-        let topics = placed(wanted(topics, client.namespace(), &what.topics, &backup)?, what)?;
+        let cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_beside());
+        let topics = without(topics, client.namespace(), &options.exclude, &backup)?;
+        let topics = placed(wanted(topics, client.namespace(), &options.topics, &backup)?, options)?;
         // Only administrators of the cluster may list quotas. Others learn of them when a topic is rejected.
         let quotas = match client.access().quotas().await {
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
             quotas => Some(quotas?),
         };
         let mut warnings = Vec::new();
-        let method = choose_method(client, what, quotas.is_some(), &mut warnings).await?;
+        let method = choose_method(client, options, quotas.is_some(), &mut warnings).await?;
 
         let mut targets = Vec::new();
         let mut new = BTreeMap::<String, usize>::new();
         for ((namespace, name), source) in topics {
-            let folder = place::topic(&head.cluster, source.id);
+            let directory = place::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
-            settings.retention = settings.retention.filter(|_| !what.no_retention);
-            let source_id = source_id(&head.id, &folder);
+            settings.retention = settings.retention.filter(|_| !options.no_retention);
+            let source_id = source_id(&head.id, &directory);
             let client = client.in_namespace(&namespace);
-            let mut target = Target { client, name, source, folder, settings, source_id, method };
-            is_there(&target, place, &backup).await?;
+            let mut target = Target { client, name, source, directory, settings, source_id, method };
+            is_there(&target, location, &backup).await?;
             match answered(&target.client, &target.name).await {
-                Ok(described) => target.method = fits(&target, &described, &backup, what.append).await?,
+                Ok(described) => target.method = fits(&target, &described, &backup, options.append).await?,
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {
                     *new.entry(namespace).or_default() += 1
                 }
@@ -113,13 +113,13 @@ impl Plan {
         Ok(Plan { backup, targets, cluster, warnings })
     }
 
-    /// Reads all events that are to be restored.
-    pub(super) async fn verify(&self, place: &Place, progress: &Progress) -> Result<(), Error> {
+    /// Reads and checks every object that will be restored.
+    pub(super) async fn verify(&self, location: &Place, progress: &Progress) -> Result<(), Error> {
         let mut objects = Objects::default();
         for target in &self.targets {
-            objects.add(&target.source, &target.folder, &self.backup);
+            objects.add(&target.source, &target.directory, &self.backup);
         }
-        let damaged = objects.damaged(place, progress).await?;
+        let damaged = objects.damaged(location, progress).await?;
         let Some((Damage { path, why, events, .. }, more)) = damaged.split_first() else { return Ok(()) };
         let message = format!(
             "{path} is corrupt, and {} more in backup {}: {why}; it has {events}. Nothing was changed: `weft backup \
@@ -131,17 +131,17 @@ impl Plan {
     }
 }
 
-/// The topics of these names, or all.
+/// Selects the named topics, or all if `names` is empty.
 fn wanted(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) -> Result<Vec<Topic>, Error> {
     if names.is_empty() { Ok(topics) } else { named(topics, namespace, names, backup).map(|(named, _)| named) }
 }
 
-/// All topics but those of these names.
+/// Removes the named topics.
 fn without(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) -> Result<Vec<Topic>, Error> {
     named(topics, namespace, names, backup).map(|(_, others)| others)
 }
 
-/// The topics of these names, and the others.
+/// Partitions the topics into the named ones and the others. Fails if a name is not in the backup.
 fn named(
     topics: Vec<Topic>,
     namespace: &str,
@@ -160,11 +160,11 @@ fn named(
 /// Returns the best method that the cluster and the caller's permissions allow, and warns if offsets cannot be kept.
 async fn choose_method(
     client: &Client,
-    what: &Restore,
+    options: &Restore,
     is_admin: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Method, Error> {
-    if what.append {
+    if options.append {
         return Ok(Method::Republish);
     }
     let level = client.cluster().status().await?.feature_level;
@@ -179,8 +179,8 @@ async fn choose_method(
     Ok(Method::Republish)
 }
 
-fn source_id(backup: &str, folder: &str) -> u64 {
-    let hash = sha256(format!("{backup}/{folder}").as_bytes());
+fn source_id(backup: &str, directory: &str) -> u64 {
+    let hash = sha256(format!("{backup}/{directory}").as_bytes());
     u64::from_str_radix(&hash[..16], 16).expect("a SHA-256 has 64 hexadecimal digits")
 }
 
@@ -201,12 +201,12 @@ async fn within_quotas(client: &Client, quotas: Vec<v1::Quota>, new: &BTreeMap<S
     Ok(())
 }
 
-/// The topics by the namespace and the name that each gets.
-fn placed(topics: Vec<Topic>, what: &Restore) -> Result<BTreeMap<(String, String), Topic>, Error> {
+/// Keys the topics by their target namespace and name. Fails if two would collide.
+fn placed/*=>by_target_name*/(topics: Vec<Topic>, options: &Restore) -> Result<BTreeMap<(String, String), Topic>, Error> {
     let mut placed = BTreeMap::<_, Topic>::new();
     for topic in topics {
-        let namespace = what.into.as_ref().unwrap_or(&topic.namespace).clone();
-        let name = format!("{}{}", what.prefix, what.name.as_ref().unwrap_or(&topic.name));
+        let namespace = options.into.as_ref().unwrap_or(&topic.namespace).clone();
+        let name = format!("{}{}", options.prefix, options.name.as_ref().unwrap_or(&topic.name));
         if let Some(other) = placed.get(&(namespace.clone(), name.clone())) {
             let message = format!(
                 "topics {} and {} would both become {namespace}/{name}: restore those of one namespace with --topic and \
@@ -221,9 +221,9 @@ fn placed(topics: Vec<Topic>, what: &Restore) -> Result<BTreeMap<(String, String
     Ok(placed)
 }
 
-/// Whether the place has all objects of a topic.
-async fn is_there(target: &Target, place: &Place, backup: &str) -> Result<(), Error> {
-    let held = place.held(&target.folder).await?;
+/// Checks that the location has all of a topic's event objects, with the right sizes.
+async fn is_there/*=>check_objects_exist*/(target: &Target, location: &Place, backup: &str) -> Result<(), Error> {
+    let held = location.held(&target.directory).await?;
     let is_missing = |(partition, object): &(usize, &crate::object::Object)| {
         let held = u32::try_from(*partition).ok().and_then(|partition| held.get(&partition));
         !held.is_some_and(|held| held.contains(object))
@@ -233,7 +233,7 @@ async fn is_there(target: &Target, place: &Place, backup: &str) -> Result<(), Er
     let message = format!(
         "{} is missing or too short, and {} more of topic {} in backup {backup}: `weft backup verify` lists them; restore another \
          backup, or other topics with --topic",
-        place::object(&target.folder, partition, object),
+        place::object(&target.directory, partition, object),
         missing.count(),
         target.source.full_name(),
     );
@@ -241,7 +241,7 @@ async fn is_there(target: &Target, place: &Place, backup: &str) -> Result<(), Er
 }
 
 /// Checks that an existing topic can take the events, and returns the method that continues an earlier attempt.
-async fn fits(target: &Target, described: &TopicDescription, backup: &str, append: bool) -> Result<Method, Error> {
+async fn fits/*=>check_existing_topic*/(target: &Target, described: &TopicDescription, backup: &str, append: bool) -> Result<Method, Error> {
     let name = target.full_name();
     let partitions = target.source.partitions.len();
     if described.partitions.len() != partitions {
@@ -268,7 +268,7 @@ async fn fits(target: &Target, described: &TopicDescription, backup: &str, appen
         );
         return Err(Error::Refused(message));
     }
-    if append || described.partitions.iter().all(|place| place.end_offset == Some(0)) {
+    if append || described.partitions.iter().all(|partition| partition.end_offset == Some(0)) {
         return Ok(target.method);
     }
     if target.method == Method::Exact && exact::can_resume(target, described).await? {
@@ -288,10 +288,10 @@ mod tests {
     }
 
     #[test]
-    fn topics_come_back_under_the_names_that_are_asked_for() {
-        let names = |topics: &[(&str, &str)], what: Restore| {
+    fn topics_get_the_requested_names() {
+        let names = |topics: &[(&str, &str)], options: Restore| {
             let topics = topics.iter().map(|(namespace, name)| topic(namespace, name)).collect();
-            let placed = placed(topics, &what).map_err(|error| error.to_string())?;
+            let placed = placed(topics, &options).map_err(|error| error.to_string())?;
             let written = placed.into_keys().map(|(namespace, name)| format!("{namespace}/{name}"));
             Ok::<_, String>(written.collect::<Vec<_>>())
         };
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(names(&two, prefixed).expect("beside them"), ["default/old.a", "shop/old.a"]);
         let one = Restore { name: Some("b".into()), into: into(), ..Restore::default() };
         assert_eq!(names(&two[..1], one).expect("one"), ["copies/b"]);
-        let refused = names(&two, Restore { into: into(), ..Restore::default() }).expect_err("one place for two");
+        let refused = names(&two, Restore { into: into(), ..Restore::default() }).expect_err("the names collide");
         assert!(refused.contains("default/a and shop/a would both become copies/a"), "{refused}");
     }
 

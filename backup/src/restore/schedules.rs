@@ -16,10 +16,10 @@ pub(super) async fn restore(target: &Target, now_ms: i64, restored: &mut Restore
     for schedule in &target.source.schedules {
         let schedule: Schedule = read(schedule).map_err(Error::Damaged)?;
         let ticks = target.source.ticks.get(&schedule.name);
-        let what = format!("schedule {}", schedule.name);
+        let subject = format!("schedule {}", schedule.name);
         if matches!(schedule.when, Some(When::AtMs(at)) if at < now_ms) {
             if ticks.is_some_and(|ticks| ticks.count == 0) {
-                restored.warnings.push(format!("{what} was not restored: its time has passed, and it had not fired"));
+                restored.warnings.push(format!("{subject} was not restored: its time has passed, and it had not fired"));
             }
             continue;
         }
@@ -27,7 +27,7 @@ pub(super) async fn restore(target: &Target, now_ms: i64, restored: &mut Restore
             Some(ticks) => continue_after(target, schedule, ticks).await,
             None => create(target, schedule).await,
         };
-        restored.refused.extend(refusal(what, created));
+        restored.refused.extend(refusal(subject, created));
     }
     Ok(())
 }

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_instance_of_a_thrift_service_leaves_nothing_to_find_out() {
+    fn thrift_placeholder_needs_no_protocol_detection() {
         let format = placeholder_format("thrift:Cart").expect("it is of Thrift");
         assert_ne!(format.protocol(), v1::ThriftProtocol::Unspecified);
         assert_ne!(format.transport(), v1::ThriftTransport::Unspecified);
