@@ -1,4 +1,4 @@
-//! The bytes of formats, committed: what is on disks and between nodes must not change by accident.
+//! Golden files, which keep the formats on disk and between nodes from changing by accident.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::path::Path;
 /// Bytes in a line of a file.
 const LINE_BYTES: usize = 32;
 
-/// Compares what an encoder writes of a fixed value with `fuzz/golden/NAME.hex`. Whoever changes a format on purpose says how the
-/// old one is read or refused, and has `WEFT_BLESS=1` write the file anew.
+/// Compares an encoder's output for a fixed value with `fuzz/golden/NAME.hex`. To change a format on purpose, decide
+/// how the old one is read or rejected, then run the test with `WEFT_BLESS=1` to rewrite the file.
 ///
 /// # Panics
-/// They differ.
+/// Panics if the bytes differ.
 pub fn golden(name: &str, bytes: &[u8]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(format!("{name}.hex"));
     let written = shown(bytes);
@@ -21,15 +21,15 @@ pub fn golden(name: &str, bytes: &[u8]) {
     let differs = written.lines().zip(committed.lines()).position(|(now, then)| now != then);
     assert!(
         written == committed,
-        "the format `{name}` has changed, first in line {} of {}. If that is meant, other versions must still read it or \
-         refuse it by its version: then run this test with WEFT_BLESS=1. It is now:\n{written}",
+        "the format `{name}` has changed, first in line {} of {}. If that is intended, other versions must still read it or \
+         reject it by its version: then run this test with WEFT_BLESS=1. It is now:\n{written}",
         differs.unwrap_or_else(|| written.lines().count().min(committed.lines().count())) + 1,
         path.display()
     );
 }
 
-/// In hex, with the zeros at the end counted where they fill more than a line.
-fn shown(bytes: &[u8]) -> String {
+/// Formats bytes as hex lines. Trailing zeros that fill more than a line are written as a count.
+fn shown/*=>hex_dump*/(bytes: &[u8]) -> String {
     let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
     let (data, zeros) = if zeros > LINE_BYTES { (&bytes[..bytes.len() - zeros], zeros) } else { (bytes, 0) };
     let mut text = String::new();

@@ -1,10 +1,10 @@
-//! Seeded mutations for whatever decodes bytes from outside. Each decoder has a test beside it whose name begins with `fuzz_`: it
-//! gives [`run`] some good inputs and the decoder, which may refuse what it is given and must not panic.
+//! A seeded mutation fuzzer for decoders of untrusted input. Each decoder has a test whose name starts with `fuzz_`. It
+//! passes [`run`] some valid inputs and the decoder, which may reject an input but must not panic.
 //!
-//! `cargo test` tries the same few thousand inputs each time. `cargo xtask fuzz --seconds 60` goes on for as long as it is told,
-//! from a new seed.
+//! `cargo test` tries the same few thousand inputs each time. `cargo xtask fuzz --seconds 60` runs for the given time,
+//! with a new seed.
 //!
-//! What encoders write is held by [`golden`].
+//! [`golden()`] checks that the output of encoders does not change.
 
 mod golden;
 
@@ -15,17 +15,18 @@ use rand::{Rng, RngExt, SeedableRng};
 
 pub use golden::golden;
 
-/// Inputs that are tried where no time is given.
+/// The number of inputs to try if no duration is set.
 const INPUTS: u64 = 4_000;
 /// The largest input.
 const BYTES_MAX: usize = 64 << 10;
-/// Numbers at which lengths and counts go wrong.
+/// Boundary values that tend to break length and count handling.
 const EDGES: [u64; 10] = [0, 1, 0x7f, 0x80, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, i64::MAX as u64, u64::MAX];
 
-/// Decodes `seeds`, and what comes of them when bytes are flipped, cut, doubled, moved and replaced.
+/// Calls `decode` with `seeds`, and with mutations of them: bytes are flipped, removed, duplicated, spliced and
+/// replaced.
 ///
-/// `WEFT_FUZZ_SECONDS`: how long to go on. `WEFT_FUZZ_SEED`: where to begin. A decoder that panics leaves the seed and its input,
-/// in hex, on stderr.
+/// `WEFT_FUZZ_SECONDS` sets the duration, and `WEFT_FUZZ_SEED` the random seed. If the decoder panics, the random seed
+/// and the input, in hex, are printed to stderr.
 pub fn run(seeds: &[Vec<u8>], mut decode: impl FnMut(&[u8])) {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = number("WEFT_FUZZ_SEED").unwrap_or(1);
@@ -49,9 +50,9 @@ pub fn run(seeds: &[Vec<u8>], mut decode: impl FnMut(&[u8])) {
 }
 
 fn attempt(seed: u64, input: &[u8], decode: &mut impl FnMut(&[u8])) {
-    /// Says what was being decoded, if that panics.
-    struct Told<'a>(u64, &'a [u8]);
-    impl Drop for Told<'_> {
+    /// Prints the seed and the input if the decoder panics.
+    struct PanicReporter<'a>(u64, &'a [u8]);
+    impl Drop for PanicReporter<'_> {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 let hex: String = self.1.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -59,7 +60,7 @@ fn attempt(seed: u64, input: &[u8], decode: &mut impl FnMut(&[u8])) {
             }
         }
     }
-    let _told = Told(seed, input);
+    let _reporter = PanicReporter(seed, input);
     decode(input);
 }
 
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_that_is_believed_is_found() {
+    fn finds_an_unchecked_length() {
         let found = std::panic::catch_unwind(|| {
             run(&[vec![3, 1, 2, 3]], |input| {
                 if let Some((length, rest)) = input.split_first() {
@@ -106,6 +107,6 @@ mod tests {
                 }
             });
         });
-        assert!(found.is_err(), "no input was longer than it said");
+        assert!(found.is_err(), "no input was shorter than its length prefix");
     }
 }

@@ -1,8 +1,10 @@
-//! Stands in for `base2histogram`, of which openraft keeps some twenty histograms per group. They are shown by its
-//! feature `runtime-stats` alone, which is off here, and still cost memory: the first one makes tables for all 16
-//! widths, 27 MiB that stay resident, although only those of one width (2 KiB) are ever looked at.
+//! A stub for `base2histogram`, of which openraft keeps about 20 histograms per Raft group.
 //!
-//! What openraft needs of the crate is here and counts nothing. Should `runtime-stats` be wanted, drop the patch in the
+//! Only openraft's `runtime-stats` feature reads them, and Weft leaves it off. The real crate would still cost memory:
+//! the first histogram builds tables for all 16 widths, 27 MiB that stay resident, although only one width (2 KiB) is
+//! used.
+//!
+//! The stub has the API that openraft needs, and records nothing. To use `runtime-stats`, remove the patch from the
 //! workspace's `Cargo.toml`.
 
 use std::fmt;
@@ -13,8 +15,8 @@ use std::marker::PhantomData;
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty one; it stays empty.
-    #[expect(clippy::new_without_default, reason = "openraft makes them this way only")]
+    /// Creates a histogram, which stays empty.
+    #[expect(clippy::new_without_default, reason = "openraft only calls `new`")]
     pub const fn new() -> Self {
         Histogram(PhantomData)
     }
@@ -27,7 +29,7 @@ impl<T> Histogram<T> {
     #[inline]
     pub fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// Those of no samples.
+    /// Returns all-zero statistics.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
@@ -35,7 +37,7 @@ impl<T> Histogram<T> {
 
 /// Percentiles: all 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "named after what they would hold")]
+#[expect(missing_docs, reason = "the names mirror the real crate")]
 pub struct PercentileStats {
     pub samples: u64,
     pub p0_1: u64,
@@ -54,13 +56,13 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A chart of nothing.
+/// A chart that displays nothing.
 #[derive(Clone, Debug)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one; it stays empty.
-    #[expect(clippy::new_without_default, reason = "openraft makes them this way only")]
+    /// Creates a chart, which stays empty.
+    #[expect(clippy::new_without_default, reason = "openraft only calls `new`")]
     pub const fn new() -> Self {
         AsciiChart
     }
