@@ -1,4 +1,4 @@
-//! TLS of a port for clients.
+//! The server side of TLS on a client port.
 
 use std::io;
 use std::path::Path;
@@ -18,27 +18,26 @@ use crate::{
     Ahead, Certificate, CertificateMetrics, Credentials, PkiError, ServerTlsConfig, load_server, server, watch,
 };
 
-/// Whether a client that sends this byte first makes a TLS handshake. No text begins with it. Source: RFC 8446 §5.1.
+/// Whether a connection's first byte starts a TLS handshake. No text protocol starts with it. Source: RFC 8446 §5.1.
 pub fn begins_tls(first: u8) -> bool {
     first == 0x16
 }
 
-/// What a port for clients shows them.
+/// The TLS acceptor of a client port, with a certificate that can be reloaded.
 pub struct ServerTls {
     host: Arc<dyn Host>,
     files: ServerTlsConfig,
     alpn: &'static [&'static [u8]],
     config: RwLock<Arc<ServerConfig>>,
-    first: Certificate,
+    first/*=>initial*/: Certificate,
 }
 
 impl ServerTls {
-    /// Reads the files of a port on which `alpn` is spoken; a client that offers none speaks what it likes. `None`: they name
-    /// no certificate, and the port has no TLS.
+    /// Like [`ServerTls::open`], but returns `None` if `files` names no certificate, which disables TLS.
     ///
     /// # Errors
-    /// As of [`ServerTls::open`].
-    pub fn open_if_on(
+    /// As for [`ServerTls::open`].
+    pub fn open_if_on/*=>open_if_enabled*/(
         host: Arc<dyn Host>,
         files: &ServerTlsConfig,
         alpn: &'static [&'static [u8]],
@@ -47,10 +46,10 @@ impl ServerTls {
         files.is_on().then(open).transpose()
     }
 
-    /// The same for a port that has TLS.
+    /// Loads the files of a port that supports the protocols in `alpn`. Clients that do not use ALPN are accepted too.
     ///
     /// # Errors
-    /// Names the file and what is wrong with it.
+    /// Fails if a file is missing or invalid.
     pub fn open(
         host: Arc<dyn Host>,
         files: ServerTlsConfig,
@@ -62,25 +61,27 @@ impl ServerTls {
         Ok(ServerTls { host, files, alpn, config: RwLock::new(Arc::new(config)), first })
     }
 
-    /// Whether clients without TLS are served as well.
-    pub fn takes_plain(&self) -> bool {
+    /// Whether the port also serves clients without TLS.
+    pub fn takes_plain/*=>allows_plaintext*/(&self) -> bool {
         self.files.plain
     }
 
-    /// The handshake with a client, of which `read` has come already. Returns also the name in the certificate that it has shown, if
-    /// it has: one that `client_ca` has signed. The connection ends when that certificate does.
+    /// Completes a client's handshake. `read` is the data that has already been read from `io`.
+    ///
+    /// Also returns the name in the client's certificate, if it presented one that `client_ca` signed. The connection
+    /// is closed when that certificate expires.
     ///
     /// # Errors
-    /// Those of the connection and of the handshake.
+    /// Fails if the connection or the handshake fails, or if the client's certificate has expired.
     pub async fn accept(&self, read: Bytes, io: Box<dyn Io>) -> io::Result<(Box<dyn Io>, Option<Arc<str>>)> {
         let config = self.config.read().clone();
         match TlsAcceptor::from(config).accept(Ahead::new(read, io)).into_fallible().await {
             Ok(mut io) => {
-                let shown = io.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let Some(shown) = shown else { return Ok((Box::new(io), None)) };
-                let name = client_name(shown);
-                let left_ms = end_of(shown).0.saturating_sub(self.host.wall().0);
-                // A session that is resumed brings its certificate along, and rustls does not look at it again.
+                let presented = io.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                let Some(presented) = presented else { return Ok((Box::new(io), None)) };
+                let name = client_name(presented);
+                let left_ms = end_of(presented).0.saturating_sub(self.host.wall().0);
+                // A resumed session reuses its original certificate, which rustls does not verify again.
                 let Ok(left_ms @ 1..) = u64::try_from(left_ms) else {
                     hang_up(&mut io).await;
                     return Err(expired());
@@ -88,22 +89,22 @@ impl ServerTls {
                 Ok((Box::new(Expiring::new(io, Duration::from_millis(left_ms))), name.map(Arc::from)))
             }
             Err((error, mut io)) => {
-                // The alert that says why is on its way.
+                // Close gracefully, so that the client receives the TLS alert.
                 hang_up(&mut io).await;
                 Err(error)
             }
         }
     }
 
-    /// Looks at the files again and again, at once when `look` says so, and shows what is new and good to the clients that come.
-    /// Never ends.
-    pub async fn watch(self: Arc<Self>, look: Arc<Notify>, metrics: CertificateMetrics) {
+    /// Reloads the files periodically and when `reload` is notified. New connections use the new certificate. Never
+    /// returns.
+    pub async fn watch(self: Arc<Self>, reload: Arc<Notify>, metrics: CertificateMetrics) {
         let host = self.host.clone();
         let files = self.files.clone();
         let used = self.first.clone();
         let load = move |disk: &dyn Disk| load_server(disk, &files);
         let cert: &Path = &self.files.cert;
-        watch(host, cert, load, look, used, metrics, |new| self.renew(&new)).await;
+        watch(host, cert, load, reload, used, metrics, |new| self.renew(&new)).await;
     }
 
     fn renew(&self, credentials: &Credentials) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! A byte stream of which the beginning has been read already, to see what it is.
+//! A stream that replays bytes which protocol detection has already read.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,14 +8,14 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use weft_host::Io;
 
-/// Reads what was read before, then the rest.
-pub struct Ahead {
+/// Yields a buffered prefix, then the rest of the stream.
+pub struct Ahead/*=>PrefixedIo*/ {
     read: Bytes,
     io: Box<dyn Io>,
 }
 
 impl Ahead {
-    /// `read`: what has come of `io`.
+    /// Wraps `io`, from which `read` has already been read.
     pub fn new(read: Bytes, io: Box<dyn Io>) -> Ahead {
         Ahead { read, io }
     }
@@ -66,9 +66,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_read_comes_again_and_once() {
+    async fn replays_prefix_once() {
         let (mut near, far) = tokio::io::duplex(64);
-        near.write_all(b"rest").await.expect("there is room");
+        near.write_all(b"rest").await.expect("a write");
         near.shutdown().await.expect("it ends");
         let mut ahead = Ahead::new(Bytes::from_static(b"first, "), Box::new(far));
         let mut begin = [0; 3];

@@ -1,4 +1,4 @@
-//! Authorities: the cluster's own, whose certificates are nodes, and those of ports for clients.
+//! Certificate authorities, for the cluster's nodes and for client ports.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -19,29 +19,29 @@ use crate::{NAME_BYTES_MAX, PkiError};
 const CA_VALID: Duration = Duration::from_secs(20 * 365 * 86_400);
 /// How long a node's certificate is valid.
 const NODE_VALID: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// How the common names of CAs begin; the cluster's name follows.
+/// The prefix of a CA's common name. The cluster's name follows it.
 const CA_NAME: &str = "weft CA ";
 /// PKCS#8 v1 of an Ed25519 key, up to the 32 bytes of the key itself (RFC 8410, section 7).
 const ED25519_PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// Which keys an authority has, and gives.
+/// The key algorithm of a CA and of the certificates that it issues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keys {
-    /// Ed25519, from the host's entropy: for nodes.
+pub enum Keys/*=>KeyAlgorithm*/ {
+    /// Ed25519, for nodes. The key is generated from the host's entropy.
     Ed25519,
-    /// ECDSA on P-256, for ports: browsers and gRPC's C core, which Python's and Ruby's clients have, take no Ed25519.
+    /// ECDSA on P-256, for client ports. Browsers and gRPC's C core (Python, Ruby) do not support Ed25519.
     P256,
 }
 
-/// A certificate authority: makes the certificates of a cluster's nodes, or of ports and their clients.
+/// A certificate authority (CA), which issues certificates for a cluster's nodes, or for ports and their clients.
 pub struct Authority {
     cert_pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// A certificate and its key as PEM.
-pub struct Issued {
+pub struct Issued/*=>IssuedCertificate*/ {
     /// The certificate.
     pub cert_pem: String,
     /// The private key (PKCS#8). Keep it secret.
@@ -49,18 +49,18 @@ pub struct Issued {
 }
 
 impl Authority {
-    /// Makes a new CA for a cluster's nodes, valid for 20 years. The key comes from `host`'s entropy.
+    /// Creates a CA for a cluster's nodes, valid for 20 years. The key comes from `host`'s entropy.
     ///
     /// # Errors
-    /// An illegal cluster name.
+    /// Fails if the cluster name is invalid.
     pub fn create(host: &dyn Host, cluster_name: &str) -> Result<Authority, PkiError> {
         Authority::create_with(host, cluster_name, Keys::Ed25519)
     }
 
-    /// The same, with these `keys`.
+    /// Like [`Authority::create`], with the algorithm `keys`.
     ///
     /// # Errors
-    /// An illegal name.
+    /// Fails if the name is invalid.
     pub fn create_with(host: &dyn Host, name: &str, keys: Keys) -> Result<Authority, PkiError> {
         check_name(name)?;
         let key = new_key(host, keys)?;
@@ -79,7 +79,7 @@ impl Authority {
     /// Loads a CA's certificate and key.
     ///
     /// # Errors
-    /// A file is missing, is no PEM, or the key is not the certificate's.
+    /// Fails if a file is missing or is not PEM, if the certificate is not a CA's, or if the key does not match it.
     pub fn load(disk: &dyn Disk, cert: &Path, key: &Path) -> Result<Authority, PkiError> {
         let cert_pem = read_pem(disk, cert, HINT)?;
         let key_pair = KeyPair::from_pem(&read_pem(disk, key, HINT)?)
@@ -97,18 +97,18 @@ impl Authority {
         Ok(Authority { cert_pem, issuer })
     }
 
-    /// Another one of the same name, with keys of the same kind, that can take its place.
+    /// Creates a replacement CA with the same name and key algorithm.
     ///
     /// # Errors
-    /// As of [`Authority::create_with`].
+    /// As for [`Authority::create_with`].
     pub fn successor(&self, host: &dyn Host) -> Result<Authority, PkiError> {
         let own = CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).ok().and_then(|cert| name_of(&cert));
-        // One that others have made is called as they like.
+        // A CA that Weft did not create can have any name.
         let name = own.as_deref().and_then(|name| name.strip_prefix(CA_NAME)).unwrap_or("weft");
         Authority::create_with(host, name, self.keys())
     }
 
-    /// Which keys its certificates get: of its own kind.
+    /// Returns the key algorithm for issued certificates: Ed25519 if the CA uses it, and P-256 otherwise.
     fn keys(&self) -> Keys {
         if self.issuer.key().is_compatible(&PKCS_ED25519) { Keys::Ed25519 } else { Keys::P256 }
     }
@@ -116,16 +116,18 @@ impl Authority {
     /// Issues a certificate as [`Authority::issue_for`] does, valid for 10 years.
     ///
     /// # Errors
-    /// As of [`Authority::issue_for`].
+    /// As for [`Authority::issue_for`].
     pub fn issue(&self, host: &dyn Host, name: &str, dns: &[String], ips: &[IpAddr]) -> Result<Issued, PkiError> {
         self.issue_for(host, name, dns, ips, NODE_VALID)
     }
 
-    /// Issues a certificate for the node `name`, `valid` for so long from now and good for the DNS names and addresses
-    /// too. Links do not look at those; tools of others that connect to the port do.
+    /// Issues a certificate for the node `name`, which expires after `valid`.
+    ///
+    /// `dns` and `ips` become subject alternative names. Links ignore them, but other TLS clients check them.
     ///
     /// # Errors
-    /// An illegal name: 1 to 63 characters of a-z A-Z 0-9 . _ - and the first a letter or digit.
+    /// Fails unless `name` has 1 to 63 characters of `a-z A-Z 0-9 . _ -` and starts with a letter or digit, or if a DNS
+    /// name is not ASCII.
     pub fn issue_for(
         &self,
         host: &dyn Host,
@@ -153,10 +155,10 @@ impl Authority {
 }
 
 impl Issued {
-    /// Writes both files, the key first. Neither may exist. Who can read them is up to `disk`.
+    /// Writes both files, the key first. `disk` determines their permissions.
     ///
     /// # Errors
-    /// A file exists or cannot be written.
+    /// Fails if either file exists or cannot be written.
     pub fn store(&self, disk: &dyn Disk, cert: &Path, key: &Path) -> Result<(), PkiError> {
         for file in [key, cert] {
             if disk.exists(file) {
@@ -167,10 +169,10 @@ impl Issued {
         write_new(disk, cert, &self.cert_pem)
     }
 
-    /// As [`Issued::store`], in place of what is there.
+    /// Like [`IssuedCertificate::store`], but replaces existing files. The replacement is not atomic.
     ///
     /// # Errors
-    /// A file cannot be removed or written.
+    /// Fails if a file cannot be removed or written.
     pub fn replace(&self, disk: &dyn Disk, cert: &Path, key: &Path) -> Result<(), PkiError> {
         for file in [key, cert] {
             if disk.exists(file) {
@@ -184,7 +186,7 @@ impl Issued {
 fn params(host: &dyn Host, common_name: &str, valid: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    // Clocks are not trusted: a node whose clock is behind must still be able to join.
+    // Backdate the certificate, so that a node whose clock is behind can still join.
     params.not_before = rcgen::date_time_ymd(2020, 1, 1);
     let now = Duration::from_millis(u64::try_from(host.wall().0).unwrap_or(0)).min(Duration::from_secs(1 << 36));
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now.max(Duration::from_secs(1_577_836_800)) + valid;
@@ -231,7 +233,7 @@ fn write_new(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), PkiError> {
     write().map_err(|error| wrong(path, format!("cannot be written: {error}")))
 }
 
-fn refused(error: rcgen::Error) -> PkiError {
+fn refused/*=>generation_error*/(error: rcgen::Error) -> PkiError {
     PkiError::Invalid(format!("cannot create the certificate: {error}"))
 }
 
@@ -245,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn illegal_names_are_refused() {
+    fn rejects_invalid_names() {
         let host = Production::new(Arc::new(OsDisk));
         let ca = Authority::create(&host, "c1").unwrap();
         for name in ["", "-a", "a b", "ä", &"x".repeat(64)] {

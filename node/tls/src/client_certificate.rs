@@ -17,7 +17,7 @@ use crate::{Certificate, CertificateMetrics, Credentials, PkiError, ServerTlsCon
 /// A certificate and its key, reloaded from their files while the node runs.
 pub struct ClientCertificate {
     files: ServerTlsConfig,
-    first: Certificate,
+    first/*=>initial*/: Certificate,
     current: RwLock<Arc<CertifiedKey>>,
     metrics: CertificateMetrics,
 }

@@ -1,4 +1,4 @@
-//! The tables of the configuration that name certificates.
+//! The configuration sections that name certificate files.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Clients;
 
-/// `[tls]`: PEM files made by `weft ca`. They are read again while the node runs.
+/// The `[tls]` section: the node's PEM files, as created by `weft ca`. They are reloaded while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
@@ -14,7 +14,7 @@ pub struct TlsConfig {
     pub ca: PathBuf,
     /// This node's certificate.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key of this node's certificate.
     pub key: PathBuf,
 }
 
@@ -24,32 +24,32 @@ impl Default for TlsConfig {
     }
 }
 
-/// TLS of a port for clients: PEM files, from whatever CA the clients believe. They are read again while the node runs.
+/// TLS on a client port: PEM files from any CA that the clients trust. They are reloaded while the node runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ServerTlsConfig {
-    /// The certificate that clients see, and those between it and its CA; empty: the port has no TLS.
+    /// The server certificate, followed by any intermediate certificates. If empty, TLS is disabled.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key of the server certificate.
     pub key: PathBuf,
-    /// Who signs the certificates of clients, which are then asked for one; empty: they are not.
+    /// The CA that signs client certificates. If set, clients must present a certificate (mutual TLS).
     pub client_ca: PathBuf,
-    /// Serve clients that show no certificate as well.
+    /// Whether to also serve clients that present no certificate.
     pub client_optional: bool,
-    /// Serve clients without TLS as well, on the same port.
+    /// Whether to also serve clients without TLS on the same port.
     pub plain: bool,
 }
 
 impl ServerTlsConfig {
-    /// Whether the port has TLS.
-    pub fn is_on(&self) -> bool {
+    /// Whether TLS is enabled.
+    pub fn is_on/*=>is_enabled*/(&self) -> bool {
         !self.cert.as_os_str().is_empty()
     }
 
-    /// Checks that what is given goes together. `table`: its name in the configuration.
+    /// Checks that the settings are consistent. `table` is the section's name in the configuration.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the key and the remedy.
     pub fn check(&self, table: &str) -> Result<(), String> {
         let is_set = |file: &PathBuf| !file.as_os_str().is_empty();
         match (self.is_on(), is_set(&self.key)) {
@@ -72,8 +72,8 @@ impl ServerTlsConfig {
         Ok(())
     }
 
-    /// Which clients are served.
-    pub(crate) fn clients(&self) -> Clients {
+    /// Returns the client authentication mode that these settings select.
+    pub(crate) fn clients/*=>client_auth*/(&self) -> Clients {
         match (self.client_ca.as_os_str().is_empty(), self.client_optional) {
             (true, _) => Clients::All,
             (false, optional) => Clients::Asked { optional },

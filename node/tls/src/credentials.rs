@@ -1,4 +1,4 @@
-//! A certificate with its key, and whom its holder believes.
+//! Loading and verification of certificates, keys and trusted CAs.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,49 +19,49 @@ use crate::{Issued, PkiError, ServerTlsConfig, TlsConfig};
 
 /// The largest PEM file read.
 const PEM_BYTES_MAX: u64 = 1 << 20;
-/// Said where a file of the cluster's own certificates is missing.
+/// The remedy that is appended to the error if one of the cluster's certificate files cannot be opened.
 pub(crate) const HINT: &str = "; create certificates with `weft ca init` and `weft ca issue`";
 
-/// Bytes of an authority's public key that are its id: enough to tell a few apart.
+/// The number of public key bytes in a CA's ID, which only has to distinguish a few CAs.
 const ID_BYTES: usize = 8;
 
-/// A node's certificate chain and key, and the CA whose certificates it believes.
+/// A certificate chain, its private key, and the CAs that its holder trusts.
 pub struct Credentials {
     /// The node's name in its certificate.
     pub name: String,
-    /// Its certificate, then any between it and the CA.
+    /// The certificate, followed by any intermediate certificates.
     pub chain: Vec<CertificateDer<'static>>,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PrivateKeyDer<'static>,
-    /// The cluster's CA. Every certificate it has issued is a node of this cluster.
+    /// The trusted CAs: the cluster's for a node, and `client_ca` for a client port.
     pub roots: Arc<RootCertStore>,
 }
 
-/// What of credentials others see, and until when: enough to tell whether they are new.
+/// The public part of [`Credentials`], which is compared to detect changes.
 #[derive(Clone)]
 pub struct Certificate {
     chain: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
-    /// Until when it is good.
-    pub until: Millis,
+    /// The expiry time.
+    pub until/*=>expires_at*/: Millis,
 }
 
 impl Credentials {
-    /// Them without the key.
+    /// Returns the public part, without the key.
     pub fn certificate(&self) -> Certificate {
         let until = self.chain.first().map_or(Millis(0), end_of);
         Certificate { chain: self.chain.clone(), roots: self.roots.clone(), until }
     }
 }
 
-/// Until when a certificate is good; one that cannot be read never was.
-pub(crate) fn end_of(cert: &CertificateDer<'_>) -> Millis {
+/// Returns a certificate's expiry time, or the Unix epoch if it cannot be parsed.
+pub(crate) fn end_of/*=>expiry_of*/(cert: &CertificateDer<'_>) -> Millis {
     let parsed = x509_parser::parse_x509_certificate(cert);
     Millis(parsed.map_or(0, |(_, cert)| cert.validity().not_after.timestamp().saturating_mul(1_000)))
 }
 
 impl Certificate {
-    /// The ids of the authorities that are believed, and whether this certificate is of them and good at the time `now`.
+    /// Returns the ID of each trusted CA, and whether this certificate verifies against it at `now`.
     pub fn authorities(&self, now: Millis) -> Vec<(String, bool)> {
         let is_of = |authority: &TrustAnchor<'static>| {
             let alone = RootCertStore { roots: vec![authority.clone()] };
@@ -77,10 +77,10 @@ impl PartialEq for Certificate {
     }
 }
 
-/// Loads credentials from their files.
+/// Loads a node's credentials from their files.
 ///
 /// # Errors
-/// Names the file and what is wrong with it.
+/// Fails if a file is missing or invalid.
 pub fn load(disk: &dyn Disk, files: &TlsConfig) -> Result<Credentials, PkiError> {
     let TlsConfig { ca, cert, key } = files;
     let ca_pem = read_pem(disk, ca, HINT)?;
@@ -93,10 +93,11 @@ pub fn load(disk: &dyn Disk, files: &TlsConfig) -> Result<Credentials, PkiError>
     })
 }
 
-/// Loads what a port shows its clients, which may be of any CA and names no node, and whom it believes of them.
+/// Loads a client port's certificate, its key and its client CAs. The certificate may come from any CA, and needs no
+/// node name.
 ///
 /// # Errors
-/// Names the file and what is wrong with it.
+/// Fails if a file is missing or invalid.
 pub fn load_server(disk: &dyn Disk, files: &ServerTlsConfig) -> Result<Credentials, PkiError> {
     let ServerTlsConfig { cert, key, client_ca, .. } = files;
     let cert_pem = read_pem(disk, cert, "")?;
@@ -104,54 +105,54 @@ pub fn load_server(disk: &dyn Disk, files: &ServerTlsConfig) -> Result<Credentia
     let chain = certificates(&cert_pem).map_err(|reason| wrong(cert, reason))?;
     let name = name_of(&chain[0]).unwrap_or_default();
     let key = key_of(&chain, &name, &key_pem).map_err(|reason| wrong(key, reason))?;
-    let believed = if client_ca.as_os_str().is_empty() { RootCertStore::empty() } else { roots(disk, client_ca)? };
-    Ok(Credentials { name, chain, key, roots: Arc::new(believed) })
+    let trusted = if client_ca.as_os_str().is_empty() { RootCertStore::empty() } else { roots(disk, client_ca)? };
+    Ok(Credentials { name, chain, key, roots: Arc::new(trusted) })
 }
 
-/// All that is wrong with the files of a port: each that cannot be read, or else what does not fit.
-pub fn server_faults(disk: &dyn Disk, files: &ServerTlsConfig) -> Vec<PkiError> {
+/// Returns the errors in a port's files: one for each unreadable file, or else the first invalid content.
+pub fn server_faults/*=>server_file_errors*/(disk: &dyn Disk, files: &ServerTlsConfig) -> Vec<PkiError> {
     let named = [&files.cert, &files.key, &files.client_ca].into_iter().filter(|file| !file.as_os_str().is_empty());
-    let unreadable: Vec<PkiError> = named.filter_map(|file| read_pem(disk, file, "").err()).collect();
-    if unreadable.is_empty() { load_server(disk, files).err().into_iter().collect() } else { unreadable }
+    let errors: Vec<PkiError> = named.filter_map(|file| read_pem(disk, file, "").err()).collect();
+    if errors.is_empty() { load_server(disk, files).err().into_iter().collect() } else { errors }
 }
 
-/// What is wrong with each of the files that cannot be read at all.
-pub fn unreadable(disk: &dyn Disk, files: &TlsConfig) -> Vec<PkiError> {
+/// Returns an error for each of a node's files that cannot be read.
+pub fn unreadable/*=>unreadable_files*/(disk: &dyn Disk, files: &TlsConfig) -> Vec<PkiError> {
     [&files.ca, &files.cert, &files.key].into_iter().filter_map(|file| read_pem(disk, file, HINT).err()).collect()
 }
 
-/// Credentials straight from memory.
+/// Builds credentials from PEM text.
 ///
 /// # Errors
-/// One of the three is no PEM or does not fit the others.
+/// Fails if the CA, the certificate or the key is invalid, or if the key does not match the certificate.
 pub fn credentials(ca_pem: &str, issued: &Issued) -> Result<Credentials, PkiError> {
     build(ca_pem, &issued.cert_pem, &issued.key_pem).map_err(|(_, reason)| PkiError::Invalid(reason))
 }
 
-/// Whom a PEM file names, be they authorities or single servers that have signed their own certificate.
+/// Loads the trust anchors in a PEM file, which may be CAs or self-signed server certificates.
 ///
 /// # Errors
-/// Names the file and what is wrong with it.
+/// Fails if the file is missing or invalid.
 pub fn roots(disk: &dyn Disk, file: &Path) -> Result<RootCertStore, PkiError> {
     roots_in(&read_pem(disk, file, "")?).map_err(|reason| wrong(file, reason))
 }
 
-/// The same from memory.
+/// Like [`roots`], from PEM text.
 ///
 /// # Errors
-/// What is wrong with the text.
+/// Fails if the text has no certificate, or an invalid one.
 pub fn roots_in(pem: &str) -> Result<RootCertStore, String> {
     believed(certificates(pem)?)
 }
 
-/// Whom this machine trusts to say who a server is. Reads files: not for a worker of the runtime.
+/// Loads the system's trust store. This reads files, so it must not run on an async worker.
 ///
 /// # Errors
-/// It trusts nobody: one sentence.
+/// Fails if the store has no usable certificate.
 pub fn system_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
-    // Systems have a few that are of no use, and the others still are.
+    // System stores often contain a few unparsable certificates, which are skipped.
     roots.add_parsable_certificates(found.certs);
     match (roots.is_empty(), found.errors.first()) {
         (false, _) => Ok(roots),
@@ -160,10 +161,10 @@ pub fn system_roots() -> Result<RootCertStore, String> {
     }
 }
 
-/// Checks a node's certificate under its CA at the time `now`; returns until when it is good.
+/// Verifies a node's certificate against its CA at `now`, and returns its expiry time.
 ///
 /// # Errors
-/// Names the file (`cert`): it is expired, not valid yet, or of another CA.
+/// Fails if the certificate has expired, is not valid yet, or is from another CA. The error names the file `cert`.
 pub fn check(credentials: &Credentials, cert: &Path, now: Millis) -> Result<Millis, PkiError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(&credentials.chain[0])
         .map_err(|error| wrong(cert, format!("cannot be parsed: {error}")))?;
@@ -194,10 +195,10 @@ pub fn verify(
     provider: &CryptoProvider,
     now: Option<UnixTime>,
 ) -> Result<(), rustls::Error> {
-    let (leaf, between) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
     let now = now.ok_or(rustls::Error::FailedToGetCurrentTime)?;
     let algorithms = provider.signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, roots, between, now, algorithms)
+    verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, roots, intermediates, now, algorithms)
 }
 
 /// The node name in a certificate: its common name, or its first DNS name.
@@ -214,8 +215,8 @@ pub fn name_of(cert: &CertificateDer<'_>) -> Option<String> {
     })
 }
 
-/// The name of a client in its certificate: the first of its alternative names that is a URI (as SPIFFE has them), or else a mail address,
-/// or else a DNS name.
+/// Returns a client's name from its certificate's subject alternative names: the first URI (as in SPIFFE), or else the
+/// first email address, or else the first DNS name.
 pub(crate) fn client_name(cert: &CertificateDer<'_>) -> Option<String> {
     use x509_parser::extensions::GeneralName;
     let (_, parsed) = x509_parser::parse_x509_certificate(cert).ok()?;
@@ -229,7 +230,7 @@ pub(crate) fn client_name(cert: &CertificateDer<'_>) -> Option<String> {
     first(uri).or_else(|| first(mail)).or_else(|| first(dns))
 }
 
-/// Which of three PEM texts is at fault.
+/// The PEM input that an error refers to.
 enum Part {
     Ca,
     Cert,
@@ -250,7 +251,7 @@ fn build(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Credentials, (Pa
     Ok(Credentials { name, chain, key, roots: Arc::new(roots) })
 }
 
-/// The private key of a certificate, which is for `name`.
+/// Parses a private key and checks that it matches `chain`. `name` is for the error message.
 fn key_of(chain: &[CertificateDer<'static>], name: &str, pem: &str) -> Result<PrivateKeyDer<'static>, String> {
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
     let key = key.map_err(|error| format!("contains no PEM private key: {error}"))?;
@@ -259,14 +260,14 @@ fn key_of(chain: &[CertificateDer<'static>], name: &str, pem: &str) -> Result<Pr
     Ok(key)
 }
 
-/// At least one.
+/// Parses all certificates in `pem`. Fails if there are none.
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let found = found.map_err(|error| format!("contains a malformed PEM block: {error}"))?;
     if found.is_empty() { Err("contains no PEM certificate".into()) } else { Ok(found) }
 }
 
-fn believed(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
+fn believed/*=>trust_store*/(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate).map_err(|error| format!("contains an unusable certificate: {error}"))?;
@@ -274,7 +275,7 @@ fn believed(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore,
     Ok(roots)
 }
 
-/// What people and metrics call an authority: the end of its public key, in hexadecimal.
+/// Returns a CA's ID for output and metrics: the last bytes of its public key, in hexadecimal.
 pub(crate) fn authority_id(authority: &TrustAnchor<'_>) -> String {
     let key = authority.subject_public_key_info.as_ref();
     key[key.len().saturating_sub(ID_BYTES)..].iter().map(|byte| format!("{byte:02x}")).collect()
@@ -288,19 +289,19 @@ pub(crate) fn is_authority(cert: &CertificateDer<'_>) -> bool {
     x509_parser::parse_x509_certificate(cert).is_ok_and(|(_, cert)| cert.is_ca())
 }
 
-/// `hint`: what to do if it cannot be opened.
+/// Reads a PEM file. `hint` is appended to the error if it cannot be opened.
 pub(crate) fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<String, PkiError> {
     let file = disk.open(path, Open::Read).map_err(|error| wrong(path, format!("cannot be opened: {error}{hint}")))?;
-    let unreadable = |error| wrong(path, format!("cannot be read: {error}"));
-    let bytes = file.len().map_err(unreadable)?;
+    let read_error = |error| wrong(path, format!("cannot be read: {error}"));
+    let bytes = file.len().map_err(read_error)?;
     if bytes > PEM_BYTES_MAX {
         return Err(wrong(path, format!("has {bytes} bytes; the limit for a PEM file is {PEM_BYTES_MAX}")));
     }
-    let bytes = file.read_exact_at(bytes as usize, 0).map_err(unreadable)?;
+    let bytes = file.read_exact_at(bytes as usize, 0).map_err(read_error)?;
     weft_batch::text::decode(&bytes).map_err(|_| wrong(path, "is not text; PEM is expected".into()))
 }
 
-pub(crate) fn wrong(file: &Path, reason: String) -> PkiError {
+pub(crate) fn wrong/*=>file_error*/(file: &Path, reason: String) -> PkiError {
     PkiError::File { file: file.into(), reason }
 }
 

@@ -1,4 +1,4 @@
-//! A connection that ends with the certificate which its client has shown.
+//! A connection that is closed when its client's certificate expires.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,19 +9,20 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use weft_host::Io;
 
-/// Reads and writes fail from then on. Certificates cannot be revoked, so their end is all that stops whoever has stolen one.
-pub(crate) struct Expiring<T> {
+/// Fails all reads and writes after the expiry. Certificates cannot be revoked, so expiry is the only limit on a stolen
+/// one.
+pub(crate) struct Expiring/*=>ExpiringIo*/<T> {
     io: T,
     end: Pin<Box<Sleep>>,
 }
 
 impl<T: Io> Expiring<T> {
-    /// `left`: for how long the certificate is still good.
+    /// Wraps `io` for a certificate that expires after `left`.
     pub(crate) fn new(io: T, left: Duration) -> Expiring<T> {
         Expiring { io, end: Box::pin(sleep(left)) }
     }
 
-    /// The connection while it counts. Whoever waits for it is woken at its end.
+    /// Returns the inner stream, or an error after the expiry. Registers the task to be woken at the expiry.
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut T>> {
         match self.end.as_mut().poll(cx) {
             Poll::Ready(()) => Err(expired()),
@@ -30,7 +31,7 @@ impl<T: Io> Expiring<T> {
     }
 }
 
-/// Why such a connection is over.
+/// Returns the error for an expired client certificate.
 pub(crate) fn expired() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "the client's certificate has expired")
 }

@@ -1,13 +1,20 @@
 //! Certificates and TLS configuration for links, client listeners and connections to instances.
 //!
-//! [`Authority`] issues certificates, and [`Rollover`] rotates the CA. [`Credentials`] are loaded from PEM files and reloaded
-//! while the node runs. [`ServerTls`] accepts client connections.
+//! - [`Authority`] issues certificates, and [`Rollover`] rotates the CA.
+//! - [`Credentials`] are a certificate chain, its key and the trusted CAs, loaded from PEM files.
+//! - [`watch()`] reloads those files every minute and on request. Unusable files never replace a working certificate.
+//! - [`ServerTls`] accepts client connections, and [`ClientCertificate`] authenticates the node to instances.
 //!
-//! Any certificate from the cluster CA identifies a node of the cluster, so the CA must be used for nothing else. The node's
-//! name is the certificate's common name, or its first DNS name if it has none.
+//! Any certificate from the cluster CA identifies a node of the cluster, so the CA must be used for nothing else. The
+//! node's name is the certificate's common name, or its first DNS name if it has none.
+//!
+//! There are no revocation lists. Instead, a client's connection is closed when its certificate expires.
+//!
+//! The crate starts no threads or tasks. Functions that read or write files block, so async code must call them through
+//! `Host::run_blocking`. Validity is checked against the `Host`'s clock, which simulations control.
 
 mod accept;
-mod ahead;
+mod ahead/*=>prefixed_io*/;
 mod authority;
 mod client_certificate;
 mod config;
@@ -15,7 +22,7 @@ mod credentials;
 mod expiring;
 mod metrics;
 mod rollover;
-mod speak;
+mod speak/*=>rustls_config*/;
 pub mod testing;
 mod watch;
 
@@ -38,18 +45,18 @@ pub use watch::watch;
 /// The longest node name, as in DNS.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Why certificates could not be made or loaded.
+/// A failure to create or load certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    /// A file and what is wrong with it.
+    /// A file is missing, unreadable or invalid.
     #[error("{}: {reason}", file.display())]
     File {
-        /// Which.
+        /// The file's path.
         file: PathBuf,
-        /// What is wrong, and what would be right.
+        /// The problem, and its remedy if there is one.
         reason: String,
     },
-    /// Something else, one sentence.
+    /// Any other failure, with its message.
     #[error("{0}")]
     Invalid(String),
 }

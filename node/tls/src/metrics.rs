@@ -1,16 +1,16 @@
-//! What is told of a certificate that is watched.
+//! Metrics of a certificate that is reloaded from files.
 
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// How long a certificate is good, and whether its files are. Cheap to clone.
+/// A certificate's remaining lifetime and reload status. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct CertificateMetrics {
-    /// Days until it expires; below 0 once it has.
+    /// Days until the certificate expires. Negative once it has expired.
     pub days_left: Gauge<f64, AtomicU64>,
-    /// 1 while its files hold something else that cannot be used.
+    /// 1 while its files cannot be loaded, and the previous certificate remains in use.
     pub refused: Gauge,
 }
 

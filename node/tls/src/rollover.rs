@@ -1,7 +1,8 @@
-//! One authority takes the place of another while nodes run: for a while both are believed.
+//! Rotation of the cluster CA while nodes run. Both CAs are trusted during the rotation.
 //!
-//! `ca.pem` in the authority's folder has all that are believed; the first of them signs, and its key is `ca.key`. The next authority
-//! waits in files of its own until it signs. Each step may be repeated, also after one that broke off.
+//! `ca.pem` in the CA's directory lists all trusted CAs. The first one signs, and its key is `ca.key`. The new CA is
+//! stored in `next.pem` and `next.key` until it starts signing. Every step is idempotent, and can be repeated after an
+//! interruption.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -15,32 +16,32 @@ use crate::credentials::{HINT, authority_id, certificates, read_pem, unix_time, 
 use crate::speak::provider;
 use crate::{Authority, PkiError, roots_in, verify};
 
-/// Where a PEM block of a certificate ends.
+/// The end marker of a PEM certificate.
 const END: &str = "-----END CERTIFICATE-----";
 
-/// The roll-over of the authority in a folder.
+/// The rotation of the CA in one directory.
 pub struct Rollover<'a> {
     host: &'a dyn Host,
     dir: &'a Path,
 }
 
 impl<'a> Rollover<'a> {
-    /// Of the authority in `dir`.
+    /// Creates the rotation for the CA in `dir`.
     pub fn new(host: &'a dyn Host, dir: &'a Path) -> Rollover<'a> {
         Rollover { host, dir }
     }
 
-    /// First step: a new authority is believed beside the old one, which goes on signing. Returns the new one's id.
+    /// Step 1: creates a new CA and adds it to the trusted ones. The old CA still signs. Returns the new CA's ID.
     ///
     /// # Errors
-    /// The new authority signs already; a file cannot be read or written.
+    /// Fails if the new CA is already signing, or if a file cannot be read or written.
     pub fn begin(&self) -> Result<String, PkiError> {
         let disk = self.host.disk();
-        let believed = self.believed()?;
+        let trusted = self.believed()?;
         let cert = self.at("next.pem");
         let key = self.at("next.key");
         if !disk.exists(&cert) {
-            if believed.len() > 1 {
+            if trusted.len() > 1 {
                 let why = "contains two CAs, and the new one is already signing: continue with `weft ca rotate renew`";
                 return Err(wrong(&self.at("ca.pem"), why.into()));
             }
@@ -48,20 +49,21 @@ impl<'a> Rollover<'a> {
             old.successor(self.host)?.issued().replace(&*disk, &cert, &key)?;
         }
         let next = blocks(&read_pem(&*disk, &cert, HINT)?).concat();
-        if !believed.contains(&next) {
-            self.believe(&[believed, vec![next.clone()]].concat())?;
+        if !trusted.contains(&next) {
+            self.believe(&[trusted, vec![next.clone()]].concat())?;
         }
         id_of(&next)
     }
 
-    /// Second step: the new authority signs, and makes certificates in place of those that the old one has made, for the same names
-    /// and addresses, good for so long. `names`: whose, also such as have none there yet; empty: all that are in the folder `out`, or
-    /// beside the authority.
+    /// Step 2: makes the new CA the signer, and reissues certificates into `out` with the same names and addresses,
+    /// expiring after `valid`.
     ///
-    /// Returns the new authority's id, and for whom certificates were made; those who have one of the new authority keep it.
+    /// `names` selects the certificates, which need not exist yet. If it is empty, all those in `out` or in the CA's
+    /// directory are selected. A certificate that is already from the new CA is kept. Returns the new CA's ID and the
+    /// names that were issued.
     ///
     /// # Errors
-    /// No roll-over has begun; a name is not legal; a file cannot be read or written.
+    /// Fails if no rotation is in progress, a name is invalid, or a file cannot be read or written.
     pub fn renew(&self, names: &[String], out: &Path, valid: Duration) -> Result<(String, Vec<String>), PkiError> {
         self.switch()?;
         let disk = self.host.disk();
@@ -73,37 +75,39 @@ impl<'a> Rollover<'a> {
             names.sort();
             names.dedup();
         }
-        let signs = self.signs()?;
-        let mut made = Vec::new();
+        let signer = self.signs()?;
+        let mut issued = Vec::new();
         for name in names {
             let cert = out.join(format!("{name}.pem"));
             let key = out.join(format!("{name}.key"));
             let old = if disk.exists(&cert) { Some(chain(&*disk, &cert)?) } else { None };
-            if old.as_ref().is_some_and(|old| self.is_of(&signs, old)) && disk.exists(&key) {
+            if old.as_ref().is_some_and(|old| self.is_of(&signer, old)) && disk.exists(&key) {
                 continue;
             }
             let old = old.or_else(|| chain(&*disk, &self.at(&format!("{name}.pem"))).ok());
             let (dns, ips) = old.map_or_else(Default::default, |old| reached_by(&old[0], &name));
             authority.issue_for(self.host, &name, &dns, &ips, valid)?.replace(&*disk, &cert, &key)?;
-            made.push(name);
+            issued.push(name);
         }
-        Ok((id_of(&signs)?, made))
+        Ok((id_of(&signer)?, issued))
     }
 
-    /// Last step: the new authority alone is believed. Returns its id. `out`: the folder with the certificates that were made.
+    /// Step 3: removes the old CA from the trusted ones, and returns the new CA's ID. `out` holds the reissued
+    /// certificates.
     ///
     /// # Errors
-    /// A certificate there is still of the old authority; the new one does not sign yet; a file cannot be read or written.
+    /// Fails if a certificate in `out` is still from the old CA, the new CA is not signing yet, or a file cannot be
+    /// read or written.
     pub fn finish(&self, out: &Path) -> Result<String, PkiError> {
         let disk = self.host.disk();
         if disk.exists(&self.at("next.pem")) {
-            let first = "the nodes have no certificates from the new CA yet: issue them with `weft ca rotate renew`";
-            return Err(PkiError::Invalid(first.into()));
+            let message = "the nodes have no certificates from the new CA yet: issue them with `weft ca rotate renew`";
+            return Err(PkiError::Invalid(message.into()));
         }
-        let signs = self.signs()?;
+        let signer = self.signs()?;
         let mut old = Vec::new();
         for name in self.certified(out)? {
-            if !self.is_of(&signs, &chain(&*disk, &out.join(format!("{name}.pem")))?) {
+            if !self.is_of(&signer, &chain(&*disk, &out.join(format!("{name}.pem")))?) {
                 old.push(name);
             }
         }
@@ -114,31 +118,32 @@ impl<'a> Rollover<'a> {
             return Err(PkiError::Invalid(why));
         }
         if self.believed()?.len() > 1 {
-            self.believe(std::slice::from_ref(&signs))?;
+            self.believe(std::slice::from_ref(&signer))?;
         }
-        id_of(&signs)
+        id_of(&signer)
     }
 
-    /// Has the next authority sign. What broke off is done again from its beginning: until the end the next one has its own files.
+    /// Makes the new CA the signer. Its own files are removed last, so an interrupted switch can be repeated from the
+    /// start.
     fn switch(&self) -> Result<(), PkiError> {
         let disk = self.host.disk();
-        let believed = self.believed()?;
+        let trusted = self.believed()?;
         let cert = self.at("next.pem");
         let key = self.at("next.key");
         if !disk.exists(&cert) {
-            let has_begun = believed.len() > 1;
-            let first = "no CA rotation is in progress: start one with `weft ca rotate begin`";
-            return if has_begun { Ok(()) } else { Err(PkiError::Invalid(first.into())) };
+            let has_begun = trusted.len() > 1;
+            let message = "no CA rotation is in progress: start one with `weft ca rotate begin`";
+            return if has_begun { Ok(()) } else { Err(PkiError::Invalid(message.into())) };
         }
         let next = blocks(&read_pem(&*disk, &cert, HINT)?).concat();
-        if !believed.contains(&next) {
+        if !trusted.contains(&next) {
             return Err(wrong(
                 &self.at("ca.pem"),
                 "does not contain the new CA: run `weft ca rotate begin` again".into(),
             ));
         }
         replace(&*disk, &self.at("ca.key"), &read_pem(&*disk, &key, HINT)?)?;
-        let others = believed.into_iter().filter(|one| *one != next);
+        let others = trusted.into_iter().filter(|one| *one != next);
         self.believe(&std::iter::once(next.clone()).chain(others).collect::<Vec<_>>())?;
         for file in [&cert, &key] {
             disk.remove(file).map_err(|error| wrong(file, format!("cannot be removed: {error}")))?;
@@ -146,39 +151,40 @@ impl<'a> Rollover<'a> {
         Ok(())
     }
 
-    /// The certificates in `ca.pem`, each as PEM.
-    fn believed(&self) -> Result<Vec<String>, PkiError> {
+    /// Returns the certificates in `ca.pem`, each as PEM.
+    fn believed/*=>trusted_cas*/(&self) -> Result<Vec<String>, PkiError> {
         let file = self.at("ca.pem");
         let text = read_pem(&*self.host.disk(), &file, HINT)?;
         roots_in(&text).map_err(|reason| wrong(&file, reason))?;
         Ok(blocks(&text))
     }
 
-    fn believe(&self, authorities: &[String]) -> Result<(), PkiError> {
+    fn believe/*=>write_trusted_cas*/(&self, authorities: &[String]) -> Result<(), PkiError> {
         replace(&*self.host.disk(), &self.at("ca.pem"), &authorities.concat())
     }
 
-    /// The certificate of the authority that signs, as PEM.
-    fn signs(&self) -> Result<String, PkiError> {
+    /// Returns the signing CA's certificate, as PEM.
+    fn signs/*=>signing_ca*/(&self) -> Result<String, PkiError> {
         Ok(self.believed()?.swap_remove(0))
     }
 
-    /// Whose certificates are in a folder, of all authorities that are believed. What others have signed is none of this one's business.
-    fn certified(&self, folder: &Path) -> Result<Vec<String>, PkiError> {
+    /// Returns the names of the currently valid certificates in `directory` that a trusted CA has signed. Others are
+    /// ignored.
+    fn certified/*=>issued_names*/(&self, directory: &Path) -> Result<Vec<String>, PkiError> {
         let disk = self.host.disk();
-        let believed = self.believed()?.concat();
-        let files = disk.list(folder).map_err(|error| wrong(folder, format!("cannot be listed: {error}")))?;
+        let trusted = self.believed()?.concat();
+        let files = disk.list(directory).map_err(|error| wrong(directory, format!("cannot be listed: {error}")))?;
         let mut names = Vec::new();
         for file in files.iter().filter(|file| file.extension().is_some_and(|it| it == "pem")) {
-            if chain(&*disk, &folder.join(file)).is_ok_and(|chain| self.is_of(&believed, &chain)) {
+            if chain(&*disk, &directory.join(file)).is_ok_and(|chain| self.is_of(&trusted, &chain)) {
                 names.extend(file.file_stem().and_then(|name| name.to_str()).map(str::to_owned));
             }
         }
         Ok(names)
     }
 
-    /// Whether one of these authorities has signed a certificate that is no authority's, and good now.
-    fn is_of(&self, authorities: &str, chain: &[CertificateDer<'_>]) -> bool {
+    /// Whether `chain` is a currently valid end-entity certificate that one of `authorities` has signed.
+    fn is_of/*=>is_issued_by*/(&self, authorities: &str, chain: &[CertificateDer<'_>]) -> bool {
         let now = unix_time(self.host.wall());
         roots_in(authorities).is_ok_and(|roots| verify(chain, &roots, &provider(), Some(now)).is_ok())
     }
@@ -188,19 +194,19 @@ impl<'a> Rollover<'a> {
     }
 }
 
-/// The certificates of a PEM text, one by one.
+/// Splits PEM text into its certificates.
 fn blocks(text: &str) -> Vec<String> {
     let blocks = text.split_inclusive(END).filter(|block| block.ends_with(END));
     blocks.map(|block| format!("{}\n", block.trim())).collect()
 }
 
-/// The certificates of a file: at least one.
+/// Loads the certificates in a file. Fails if there are none.
 fn chain(disk: &dyn Disk, file: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     certificates(&read_pem(disk, file, HINT)?).map_err(|reason| wrong(file, reason))
 }
 
-/// The DNS names and addresses in a certificate, but for `name`, which new ones have anyway.
-fn reached_by(cert: &CertificateDer<'_>, name: &str) -> (Vec<String>, Vec<IpAddr>) {
+/// Returns a certificate's DNS names and IP addresses, except `name`, which every new certificate includes anyway.
+fn reached_by/*=>alternative_names*/(cert: &CertificateDer<'_>, name: &str) -> (Vec<String>, Vec<IpAddr>) {
     let mut dns = Vec::new();
     let mut ips = Vec::new();
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(cert) else { return (dns, ips) };
@@ -223,7 +229,7 @@ fn id_of(pem: &str) -> Result<String, PkiError> {
     Ok(roots.roots.first().map(authority_id).unwrap_or_default())
 }
 
-/// Whoever reads the file meanwhile sees the old text or the new one, whole.
+/// Replaces a file atomically.
 fn replace(disk: &dyn Disk, file: &Path, text: &str) -> Result<(), PkiError> {
     let new = file.with_extension("new");
     let write = || {

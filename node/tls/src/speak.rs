@@ -1,4 +1,4 @@
-//! How TLS is spoken: which versions, by whose clock, and what is spoken inside.
+//! Builds rustls configurations: protocol versions, client authentication, ALPN and the clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,32 +13,33 @@ use weft_host::Host;
 
 use crate::Credentials;
 
-/// HTTP/2 as ALPN names it. Source: RFC 9113 §3.1.
+/// The ALPN identifier of HTTP/2. Source: RFC 9113 §3.1.
 pub const HTTP2: &[u8] = b"h2";
-/// HTTP/1.1 as ALPN names it. Source: RFC 7301 §6.
+/// The ALPN identifier of HTTP/1.1. Source: RFC 7301 §6.
 pub const HTTP1: &[u8] = b"http/1.1";
 
-/// Many programs of users have no newer one than 1.2.
+/// TLS 1.2 is included because many clients and services do not support 1.3.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 
-/// Who may connect to a server.
+/// A server's client authentication mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Clients {
-    /// Everybody; nobody is asked for a certificate.
-    All,
-    /// Who shows a certificate that the CA of the server's credentials has issued, or, if that is `optional`, none at all.
-    Asked {
-        /// Whether those are served who show none.
+pub enum Clients/*=>ClientAuth*/ {
+    /// No client certificate is requested.
+    All/*=>Disabled*/,
+    /// A client certificate is requested, and verified against the CAs in the server's credentials.
+    Asked/*=>Requested*/ {
+        /// Whether clients without a certificate are accepted too.
         optional: bool,
     },
-    /// Who shows a certificate that the CA of the server's credentials has issued, over TLS 1.3.
-    Certified,
+    /// A client certificate from the CAs in the server's credentials is required, and so is TLS 1.3.
+    Certified/*=>RequiredWithTls13*/,
 }
 
-/// A server that shows `credentials` and speaks one of `alpn`, the first that the client offers, too.
+/// Builds a server configuration that presents `credentials`. It selects the first protocol in `alpn` that the client
+/// offers.
 ///
 /// # Errors
-/// One sentence: the credentials do not fit each other.
+/// Fails if the key does not match the certificate, or if client authentication has no CA.
 pub fn server(
     host: &Arc<dyn Host>,
     credentials: &Credentials,
@@ -67,10 +68,10 @@ pub fn server(
     Ok(config)
 }
 
-/// A client that believes `roots`, shows no certificate, and offers `alpn`.
+/// Builds a client configuration that trusts `roots`, presents no certificate, and offers `alpn`.
 ///
 /// # Errors
-/// One sentence.
+/// Fails if the crypto provider does not support the TLS versions.
 pub fn client(host: &Arc<dyn Host>, roots: Arc<RootCertStore>, alpn: &[&[u8]]) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(Clock(host.clone())));
     let builder = builder.with_protocol_versions(VERSIONS).map_err(text)?;
@@ -79,16 +80,16 @@ pub fn client(host: &Arc<dyn Host>, roots: Arc<RootCertStore>, alpn: &[&[u8]]) -
     Ok(config)
 }
 
-/// The one implementation of cryptography that is built in.
+/// Returns the crypto provider, which is always ring.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// The host's wall clock, for the validity of certificates.
-pub struct Clock(pub Arc<dyn Host>);
+pub struct Clock/*=>HostClock*/(pub Arc<dyn Host>);
 
 impl Clock {
-    /// Since 1970.
+    /// Returns the time since the Unix epoch.
     pub fn since_epoch(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.0.wall().0).unwrap_or(0))
     }

@@ -1,4 +1,4 @@
-//! A port with certificates, for tests of those who serve one.
+//! A TLS fixture for tests of listeners.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,27 +16,27 @@ use crate::{Authority, Clock, Keys, ServerTls, ServerTlsConfig, client, credenti
 /// The name in the port's certificate.
 const NAME: &str = "port.example";
 
-/// Its files are on the host's disk.
-pub struct Port {
+/// A CA and a server certificate, with files on the host's disk.
+pub struct Port/*=>TestPort*/ {
     host: Arc<dyn Host>,
     authority: Authority,
-    /// They.
+    /// The port's TLS settings.
     pub files: ServerTlsConfig,
 }
 
 impl Port {
-    /// An authority, and a certificate of it.
+    /// Creates a CA and issues the port's certificate.
     pub fn new(host: Arc<dyn Host>) -> Port {
         let authority = Authority::create_with(&*host, "clients", Keys::P256).expect("a good name");
         let files =
             ServerTlsConfig { cert: "/tls/port.pem".into(), key: "/tls/port.key".into(), ..ServerTlsConfig::default() };
-        may_block(|| host.disk().create_dir_all(Path::new("/tls"))).expect("a folder");
+        may_block(|| host.disk().create_dir_all(Path::new("/tls"))).expect("a directory");
         let port = Port { host, authority, files };
         port.renew();
         port
     }
 
-    /// Puts another certificate in the place of the present one.
+    /// Replaces the port's certificate with a new one.
     pub fn renew(&self) {
         let issued = self.authority.issue(&*self.host, NAME, &[], &[]).expect("a good name");
         may_block(|| issued.replace(&*self.host.disk(), &self.files.cert, &self.files.key)).expect("they are written");
@@ -48,32 +48,32 @@ impl Port {
         may_block(|| self.authority.issued().store(&*self.host.disk(), cert, &key)).expect("they are written");
     }
 
-    /// What the port shows.
+    /// Loads the port's TLS acceptor.
     pub fn tls(&self, alpn: &'static [&'static [u8]]) -> Arc<ServerTls> {
         let opened = may_block(|| ServerTls::open(self.host.clone(), self.files.clone(), alpn));
         Arc::new(opened.expect("good files"))
     }
 
-    /// The name in its certificate.
+    /// Returns the name in the port's certificate.
     pub fn name() -> ServerName<'static> {
         ServerName::try_from(NAME).expect("a name")
     }
 
-    /// A client that believes the authority, and shows a certificate of it that is `valid` for so long.
+    /// Returns a client that trusts the CA, and presents a certificate from it that expires after `valid`.
     pub fn client(&self, name: &str, valid: Duration) -> TlsConnector {
         let issued = self.authority.issue_for(&*self.host, name, &[], &[], valid).expect("a good name");
-        let shown = credentials(&self.authority.issued().cert_pem, &issued).expect("they fit");
+        let presented = credentials(&self.authority.issued().cert_pem, &issued).expect("valid credentials");
         let builder = ClientConfig::builder_with_details(provider(), Arc::new(Clock(self.host.clone())));
         let builder = builder.with_safe_default_protocol_versions().expect("the provider has them");
-        let builder = builder.with_root_certificates(shown.roots.clone());
-        let config = builder.with_client_auth_cert(shown.chain.clone(), shown.key.clone_key());
-        TlsConnector::from(Arc::new(config.expect("they fit")))
+        let builder = builder.with_root_certificates(presented.roots.clone());
+        let config = builder.with_client_auth_cert(presented.chain.clone(), presented.key.clone_key());
+        TlsConnector::from(Arc::new(config.expect("valid credentials")))
     }
 
-    /// Connects as a client that believes the authority.
+    /// Connects as a client that trusts the CA.
     ///
     /// # Errors
-    /// The handshake's.
+    /// Fails if the handshake fails.
     pub async fn connect(&self, io: impl Io, alpn: &[&[u8]]) -> std::io::Result<TlsStream<impl Io>> {
         let roots = Arc::new(roots_in(&self.authority.issued().cert_pem).expect("a CA"));
         let config: ClientConfig = client(&self.host, roots, alpn).expect("a client");

@@ -1,4 +1,4 @@
-//! A certificate while it is used: read again when its files change, and its end told in time.
+//! Reloads a certificate when its files change, and warns before it expires.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,35 +10,35 @@ use weft_host::{Disk, Host};
 
 use crate::{Certificate, CertificateMetrics, Credentials, PkiError};
 
-/// How often the files are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// The interval at which the files are reloaded.
+const LOOK_EVERY/*=>RELOAD_INTERVAL*/: Duration = Duration::from_secs(60);
 const DAY_MS: i64 = 86_400_000;
-/// From so long before its end on, each day a warning says so.
+/// From this long before the expiry, a warning is logged once a day.
 const WARN_BEFORE_MS: i64 = 30 * DAY_MS;
 
-/// Loads a certificate's files again and again, and gives what is new and good to `renew`, for the connections that come. Never
-/// ends.
+/// Reloads a certificate periodically and when `reload` is notified, and passes it to `renew` if it has changed. Never
+/// returns.
 ///
-/// `cert`: the file that names them in the log. `look`: they are read at once. `used`: the certificate in use. `metrics`: are told
-/// until when it is good, and whether the files are.
+/// `used` is the certificate currently in use, and `cert` names it in the log. If `load` or `renew` fails, it stays in
+/// use and `metrics` reports the failure.
 pub async fn watch(
     host: Arc<dyn Host>,
     cert: &Path,
     load: impl Fn(&dyn Disk) -> Result<Credentials, PkiError> + Clone + Send + 'static,
-    look: Arc<Notify>,
+    reload: Arc<Notify>,
     used: Certificate,
     metrics: CertificateMetrics,
     renew: impl Fn(Credentials) -> Result<(), String>,
 ) {
     let mut watch = Watch { cert: cert.into(), used, warned: None, failed: String::new() };
-    let mut told = look.notified();
+    let mut notified = reload.notified();
     loop {
         let now = host.wall();
         metrics.days_left.set(watch.left_ms(now) as f64 / DAY_MS as f64);
         watch.warn(now);
-        let _ = tokio::time::timeout(LOOK_EVERY, told).await;
-        // Made before the files are read: what is said meanwhile counts.
-        told = look.notified();
+        let _ = tokio::time::timeout(LOOK_EVERY, notified).await;
+        // Subscribe before reading the files, so that a notification during the read is not lost.
+        notified = reload.notified();
         let disk = host.disk();
         let load = load.clone();
         let loaded = host.run_blocking(move || load(&*disk)).await;
@@ -47,12 +47,12 @@ pub async fn watch(
     }
 }
 
-struct Watch {
+struct Watch/*=>WatchState*/ {
     cert: PathBuf,
     used: Certificate,
-    /// When its end was last spoken of.
+    /// When the expiry was last logged.
     warned: Option<Millis>,
-    /// Why the files were not taken when they were last read; empty: they were.
+    /// The error of the last reload. Empty if it succeeded.
     failed: String,
 }
 
@@ -63,8 +63,8 @@ impl Watch {
 
     fn warn(&mut self, now: Millis) {
         let left_ms = self.left_ms(now);
-        let said = self.warned.is_some_and(|at| now.0.saturating_sub(at.0) < DAY_MS);
-        if left_ms >= WARN_BEFORE_MS || said {
+        let warned_today = self.warned.is_some_and(|at| now.0.saturating_sub(at.0) < DAY_MS);
+        if left_ms >= WARN_BEFORE_MS || warned_today {
             return;
         }
         self.warned = Some(now);
@@ -79,7 +79,7 @@ impl Watch {
         }
     }
 
-    fn take(&mut self, loaded: Result<Credentials, PkiError>, renew: impl Fn(Credentials) -> Result<(), String>) {
+    fn take/*=>apply*/(&mut self, loaded: Result<Credentials, PkiError>, renew: impl Fn(Credentials) -> Result<(), String>) {
         let renewed = loaded.map_err(|error| error.to_string()).and_then(|new| {
             let certificate = new.certificate();
             if certificate == self.used { Ok(None) } else { renew(new).map(|()| Some(certificate)) }
@@ -91,7 +91,7 @@ impl Watch {
                 (self.used, self.warned) = (certificate, None);
                 tracing::info!(cert = %self.cert.display(), "loaded a new certificate for new connections");
             }
-            // Files that are written one after another do not fit each other for a moment.
+            // The files can mismatch briefly while they are being replaced. Each distinct error is logged once.
             Err(reason) if reason != self.failed => {
                 tracing::warn!(reason, "cannot load the certificate files; keeping the current certificate");
                 self.failed = reason;
@@ -112,7 +112,7 @@ mod tests {
     use crate::{Authority, credentials};
 
     #[test]
-    fn what_is_new_and_good_is_taken_once() {
+    fn applies_each_valid_change_once() {
         let host = Production::new(Arc::new(OsDisk));
         let ca = Authority::create(&host, "c1").unwrap();
         let of = |issued| credentials(&ca.issued().cert_pem, issued).unwrap();
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!((*taken.borrow(), watch.failed.as_str()), (0, "half written"));
         watch.take(Ok(of(&new)), |_| Err("of another node".into()));
         assert_eq!(watch.failed, "of another node");
-        // It is offered again as long as it is not taken.
+        // A rejected certificate is retried at the next reload.
         watch.take(Ok(of(&new)), renew);
         watch.take(Ok(of(&new)), renew);
         assert_eq!((*taken.borrow(), watch.failed.as_str()), (1, ""));
@@ -138,21 +138,21 @@ mod tests {
     }
 
     #[test]
-    fn its_end_is_told_once_a_day() {
+    fn warns_of_expiry_once_a_day() {
         let host = Production::new(Arc::new(OsDisk));
         let ca = Authority::create(&host, "c1").unwrap();
         let issued = ca.issue(&host, "n1", &[], &[]).unwrap();
         let used = credentials(&ca.issued().cert_pem, &issued).unwrap().certificate();
         let end = used.until.0;
         let mut watch = Watch { cert: "n1.pem".into(), used, warned: None, failed: String::new() };
-        let mut told = |before_end_ms: i64| {
+        let mut last_warning = |before_end_ms: i64| {
             watch.warn(Millis(end - before_end_ms));
             watch.warned.map(|at| end - at.0)
         };
-        assert_eq!(told(31 * DAY_MS), None);
-        assert_eq!(told(29 * DAY_MS), Some(29 * DAY_MS));
-        assert_eq!(told(29 * DAY_MS - 1), Some(29 * DAY_MS));
-        assert_eq!(told(28 * DAY_MS), Some(28 * DAY_MS));
-        assert_eq!(told(-DAY_MS), Some(-DAY_MS));
+        assert_eq!(last_warning(31 * DAY_MS), None);
+        assert_eq!(last_warning(29 * DAY_MS), Some(29 * DAY_MS));
+        assert_eq!(last_warning(29 * DAY_MS - 1), Some(29 * DAY_MS));
+        assert_eq!(last_warning(28 * DAY_MS), Some(28 * DAY_MS));
+        assert_eq!(last_warning(-DAY_MS), Some(-DAY_MS));
     }
 }

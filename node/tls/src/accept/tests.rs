@@ -1,4 +1,4 @@
-//! Ports whose files change, and clients that show certificates.
+//! Tests of certificate reloading and client certificates.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use super::*;
 use crate::HTTP1;
 use crate::testing::Port;
 
-/// One handshake: the certificate that the client has seen, or why it failed; and a byte each way.
-async fn greet(port: &Port, tls: &ServerTls) -> io::Result<Vec<u8>> {
+/// Completes a handshake and exchanges one byte each way. Returns the server's certificate.
+async fn greet/*=>handshake*/(port: &Port, tls: &ServerTls) -> io::Result<Vec<u8>> {
     let (near, far) = duplex(1 << 16);
     let serving = async {
         let (mut io, _) = tls.accept(Bytes::new(), Box::new(far)).await?;
@@ -20,38 +20,38 @@ async fn greet(port: &Port, tls: &ServerTls) -> io::Result<Vec<u8>> {
         io.write_u8(byte + 1).await?;
         io.flush().await
     };
-    let asking = async {
+    let connecting = async {
         let mut io = port.connect(near, &[HTTP1]).await?;
         io.write_u8(7).await?;
         io.flush().await?;
         assert_eq!(io.read_u8().await?, 8);
-        let seen = io.get_ref().1.peer_certificates().expect("a server shows one");
+        let seen = io.get_ref().1.peer_certificates().expect("the server presents a certificate");
         io::Result::Ok(seen[0].to_vec())
     };
-    let (served, seen) = tokio::join!(serving, asking);
+    let (served, seen) = tokio::join!(serving, connecting);
     served.and(seen)
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
+async fn reloads_valid_certificate_and_ignores_invalid_one() {
     let host = TestHost::new(MemoryDisk::default(), 1);
     let port = Port::new(host.clone());
     let tls = port.tls(&[HTTP1]);
-    let look = Arc::new(Notify::new());
+    let reload = Arc::new(Notify::new());
     let metrics = CertificateMetrics::default();
     let tasks = Tasks::new(host.clone());
-    tasks.spawn("certificate", tls.clone().watch(look.clone(), metrics.clone()));
+    tasks.spawn("certificate", tls.clone().watch(reload.clone(), metrics.clone()));
     let first = greet(&port, &tls).await.expect("a handshake");
     let becomes = async |refused: i64, other: &Vec<u8>| {
         for _ in 0..1_000 {
-            look.notify_waiters();
+            reload.notify_waiters();
             tokio::time::sleep(Duration::from_millis(1)).await;
             let seen = greet(&port, &tls).await.expect("a handshake");
             if metrics.refused.get() == refused && seen != *other {
                 return seen;
             }
         }
-        panic!("the files are not looked at");
+        panic!("the files were not reloaded");
     };
     port.renew();
     let second = becomes(0, &first).await;
@@ -64,14 +64,14 @@ async fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
 }
 
 #[tokio::test]
-async fn clients_show_certificates_where_they_are_asked_for_them() {
+async fn client_ca_requires_certificate_unless_optional() {
     let mut port = Port::new(TestHost::new(MemoryDisk::default(), 1));
     port.files.client_ca = "/tls/clients.pem".into();
     port.store_authority(&port.files.client_ca);
-    let refused = greet(&port, &port.tls(&[HTTP1])).await.expect_err("it shows none");
+    let refused = greet(&port, &port.tls(&[HTTP1])).await.expect_err("the client has no certificate");
     assert!(refused.to_string().contains("no certificates"), "{refused}");
     port.files.client_optional = true;
-    greet(&port, &port.tls(&[HTTP1])).await.expect("it need not show one");
+    greet(&port, &port.tls(&[HTTP1])).await.expect("the certificate is optional");
 }
 
 #[tokio::test(start_paused = true)]
@@ -85,9 +85,9 @@ async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
     let alice = port.client("alice", VALID);
     let connect = async || {
         let (near, far) = duplex(1 << 16);
-        let asking = async {
-            let mut io = alice.connect(Port::name(), near).await.expect("the port is believed");
-            // With the first byte it reads the tickets by which it comes back.
+        let connecting = async {
+            let mut io = alice.connect(Port::name(), near).await.expect("the server is trusted");
+            // Reading the first byte also receives the session tickets for resumption.
             let _ = io.read_u8().await;
             io
         };
@@ -97,7 +97,7 @@ async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
             io.flush().await?;
             io::Result::Ok((io, name))
         };
-        tokio::join!(asking, serving)
+        tokio::join!(connecting, serving)
     };
     let began = tokio::time::Instant::now();
     let (_client, served) = connect().await;
@@ -110,5 +110,5 @@ async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
     host.set_wall(host.wall().0 + VALID.as_millis() as i64 + 1_000);
     let (client, served) = connect().await;
     assert_eq!(client.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Resumed));
-    assert_eq!(served.map(drop).expect_err("its certificate is over").to_string(), expired().to_string());
+    assert_eq!(served.map(drop).expect_err("the certificate has expired").to_string(), expired().to_string());
 }

@@ -1,4 +1,4 @@
-//! Certificates as files have them: good, mixed up and damaged.
+//! Tests of loading valid, mismatched and corrupt certificate files.
 
 use weft_host::Host;
 use weft_host::disk::OsDisk;
@@ -12,7 +12,7 @@ fn host() -> Production {
 }
 
 #[test]
-fn what_is_stored_is_loaded() {
+fn stored_credentials_can_be_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let ca = Authority::create(&host(), "c1").unwrap();
@@ -30,7 +30,7 @@ fn what_is_stored_is_loaded() {
     let renewed = ca.issue(&host(), "n1", &[], &[]).unwrap();
     renewed.replace(&OsDisk, &at("n1.pem"), &at("n1.key")).unwrap();
     let found = load(&OsDisk, &files).unwrap();
-    assert_ne!(found.chain, loaded.chain, "the new one has taken the old one's place");
+    assert_ne!(found.chain, loaded.chain, "the certificate was replaced");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_certificate_is_checked_under_its_ca_and_at_a_time() {
     assert!(refused.contains("n1.pem: is not signed by the CA"), "{refused}");
 }
 
-/// Clients register instances with the certificates of their authorities.
+/// CA certificates are untrusted input, because clients supply them when they register instances.
 #[test]
 fn fuzz_certificates() {
     let pem = Authority::create(&host(), "c1").unwrap().issued().cert_pem;
