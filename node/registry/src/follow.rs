@@ -18,20 +18,21 @@ use weft_proto::internal::v1::{WatchRequest, WatchResponse};
 use super::RegistryHandle;
 use crate::owners::ShardOwners;
 
-/// Between two tries to follow.
+/// The delay between attempts to follow a node.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// How long this node's replica may know no leader before the node follows a member: elections are over sooner.
-const UNLED_MAX: Duration = Duration::from_secs(2);
+/// How long this node's replica may be without a leader before the node follows a member instead. An election takes
+/// less time.
+const UNLED_MAX/*=>LEADERLESS_MAX*/: Duration = Duration::from_secs(2);
 
 /// Serves one follower until the stream ends, the node shuts down, or this node's copy stops advancing. `first` is the `WatchRequest`.
 pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) {
     let Ok(request) = WatchRequest::decode(first) else { return };
     if registry.inner.links.me().edge {
-        // Two edge nodes would follow each other and learn nothing.
+        // Two edge nodes could follow each other, and neither would receive updates.
         return;
     }
     let is_edge = request.edge;
-    let _place = is_edge.then(|| FollowerGuard::take(registry, from));
+    let _guard = is_edge.then(|| FollowerGuard::take(registry, from));
     let silent = async { if is_edge { unfed(registry).await } else { unled(registry).await } };
     tokio::select! {
         biased;
@@ -40,7 +41,7 @@ pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, 
     }
 }
 
-/// An edge node that follows this one, for as long as it does.
+/// Lists an edge node as a follower until it is dropped.
 struct FollowerGuard<'a> {
     registry: &'a RegistryHandle,
     node: NodeId,
@@ -56,8 +57,8 @@ impl<'a> FollowerGuard<'a> {
 impl Drop for FollowerGuard<'_> {
     fn drop(&mut self) {
         let mut followers = self.registry.inner.followers.lock();
-        if let Some(place) = followers.iter().position(|node| *node == self.node) {
-            followers.swap_remove(place);
+        if let Some(index) = followers.iter().position(|node| *node == self.node) {
+            followers.swap_remove(index);
         }
     }
 }
@@ -66,7 +67,7 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
     let mut states = registry.states();
     let mut view = registry.view();
     let mut next = request.from_index;
-    let mut told = Bytes::new();
+    let mut last_news = Bytes::new();
     loop {
         let state = states.borrow_and_update().clone();
         let now = view.borrow_and_update().clone();
@@ -74,9 +75,9 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
         next = after;
         if frames.is_empty() && request.edge {
             let news = registry.inner.answers.lock().news(&now);
-            if news != told {
+            if news != last_news {
                 frames.push(news.clone());
-                told = news;
+                last_news = news;
             }
         }
         if !frames.is_empty() {
@@ -85,12 +86,12 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
                     return;
                 }
             }
-            // There may be more by now.
+            // More entries may have been published during the send.
             continue;
         }
         tokio::select! {
             biased;
-            // The follower sends nothing more: anything here is its end.
+            // The follower sends nothing after its request, so any event here ends the stream.
             _ = stream.receive.next() => return,
             changed = states.changed() => if changed.is_err() { return },
             changed = view.changed(), if request.edge => if changed.is_err() { return },
@@ -125,7 +126,7 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
                     turn += 1;
                     if let Err(error) = ended {
                         failed = true;
-                        tracing::debug!(%source, %error, "the registry's watch has ended");
+                        tracing::debug!(%source, %error, "the registry watch ended");
                     }
                 }
             }
@@ -141,20 +142,22 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
     }
 }
 
-/// Waits until an edge node should follow another one: the one that it has `chosen` does not answer, or there is one to choose, now
-/// that the first who has answered has told it of all.
-async fn better_elsewhere(registry: &RegistryHandle, chosen: Option<NodeId>) {
+/// Waits until an edge node should switch its source.
+///
+/// That is when the `chosen` node becomes unusable. If none was chosen because the members were unknown, it is as soon
+/// as the current source has reported enough members to choose one.
+async fn better_elsewhere/*=>wait_for_better_source*/(registry: &RegistryHandle, chosen: Option<NodeId>) {
     let mut view = registry.view();
-    let is_over = |view: &Arc<ClusterView>| match chosen {
+    let should_switch = |view: &Arc<ClusterView>| match chosen {
         Some(chosen) => !view.usable(chosen),
         None => edge::source(view, 0).is_some(),
     };
-    // The registry's handle is held here, so its sender lives.
-    let _ = view.wait_for(is_over).await;
+    // This cannot fail, because `registry` owns the sender.
+    let _ = view.wait_for(should_switch).await;
 }
 
-/// Waits until this node hears nothing of the registry, neither by a replica nor from whom it follows.
-async fn unfed(registry: &RegistryHandle) {
+/// Waits until this node receives no registry updates, neither through a replica nor from a source.
+async fn unfed/*=>wait_until_stale*/(registry: &RegistryHandle) {
     let mut source = registry.source();
     loop {
         unled(registry).await;
@@ -165,9 +168,9 @@ async fn unfed(registry: &RegistryHandle) {
     }
 }
 
-/// Waits until this node has no replica, or one that has known no leader for too long. Such a node must not be followed: two of
-/// them would follow each other and learn nothing.
-async fn unled(registry: &RegistryHandle) {
+/// Waits until this node has no replica, or one that has been without a leader for too long. Such a node must not be
+/// followed, because two of them could follow each other and neither would receive updates.
+async fn unled/*=>wait_until_leaderless*/(registry: &RegistryHandle) {
     loop {
         until_led(registry, false).await;
         if registry.group().is_none() || timeout(UNLED_MAX, until_led(registry, true)).await.is_err() {
@@ -176,10 +179,11 @@ async fn unled(registry: &RegistryHandle) {
     }
 }
 
-/// Waits until this node has a replica that knows a leader, who sends it all, or, if not `wanted`, has none such.
+/// If `wanted`, waits until this node has a replica with a known leader. Otherwise waits until it has no such replica.
 ///
-/// A replica whose seat is taken knows its leader on, and is told nothing more, not even that it is out of the group.
-async fn until_led(registry: &RegistryHandle, wanted: bool) {
+/// A replica that the registry no longer lists counts as absent. It still remembers its leader, but receives no more
+/// entries, not even the one that removes it.
+async fn until_led/*=>wait_for_leadership*/(registry: &RegistryHandle, wanted: bool) {
     let mut group = registry.inner.group.subscribe();
     let mut states = registry.states();
     loop {
@@ -197,7 +201,7 @@ async fn until_led(registry: &RegistryHandle, wanted: bool) {
         };
         tokio::select! {
             biased;
-            // The registry's handle is held here, so its sender lives.
+            // These cannot fail, because `registry` owns the senders.
             _ = group.changed() => {}
             _ = states.changed() => {}
             () = led => return,
@@ -211,8 +215,8 @@ async fn follow_stream(
     mut stream: LinkStream,
 ) -> Result<(), LinkError> {
     let mut state = State::clone(&registry.state());
-    let has_seat = state.node(registry.inner.me).is_some_and(|node| node.registry_replica_id != 0);
-    if has_seat && registry.group().is_none() {
+    let has_replica_id = state.node(registry.inner.me).is_some_and(|node| node.registry_replica_id != 0);
+    if has_replica_id && registry.group().is_none() {
         // The replica that produced this state is fenced, and its log may contradict the leader's.
         state = State::default();
     }
@@ -227,7 +231,7 @@ async fn follow_stream(
                     state = newer;
                     registry.publish(&state, Vec::new());
                 }
-                // An older one is from a member that is behind: another will do better.
+                // An older state means that this member is behind, so try another.
                 Ok(_) => return Ok(()),
                 Err(error) => {
                     tracing::error!(%error, "a member sent an invalid registry state");

@@ -1,7 +1,22 @@
-//! The registry: the cluster's metadata store.
+//! The registry: the cluster's metadata store, replicated as Raft group 0.
 //!
-//! [`RegistryHandle`] proposes commands and reads the state from any node. A node either holds a replica of the registry or follows the
-//! log of one. This crate combines that state with membership and shard leadership into the `ClusterView` that all other crates read.
+//! [`RegistryHandle`] proposes commands and reads the state from any node. A node gets the state in one of two ways:
+//!
+//! - It holds a replica ([`RegistryReplica`]), which applies the Raft log.
+//! - It runs [`follow()`], which streams a state and the following entries from another node. Edge nodes also receive
+//!   members and shard leaders this way.
+//!
+//! [`compose`] combines the state with membership, peer statuses and shard leaders into the `ClusterView` that all
+//! other crates read. Both are immutable snapshots, published through `watch` channels, so any thread can read them.
+//!
+//! Invariants:
+//!
+//! - The published state is the result of a prefix of the log, and its position only advances. It may be stale, so use
+//!   [`RegistryHandle::read`] for a linearizable read.
+//! - A command with an unknown outcome is retried only if it is idempotent, or has an ID by which the registry
+//!   deduplicates it.
+//! - A replica stops applying entries if the cluster's feature level exceeds what this version supports.
+//! - A node that receives no updates itself stops serving followers, so that stale nodes cannot follow each other.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +53,7 @@ pub use view::compose;
 use responses::Answers;
 
 /// Returns the error message for a cluster whose feature level this node does not support.
-pub fn outgrown(level: u32, known: u32) -> String {
+pub fn outgrown/*=>unsupported_level_message*/(level: u32, known: u32) -> String {
     format!(
         "the cluster runs at feature level {level}, but this version of weft supports levels up to {known}; start a newer version (a \
          downgrade is not possible after `weft cluster upgrade finalize`)"
@@ -51,33 +66,33 @@ pub struct RegistryHandle {
     inner: Arc<Inner>,
 }
 
-struct Inner {
+struct Inner/*=>HandleState*/ {
     links: Links,
     me: NodeId,
     generation: Generation,
     /// The newest state that this node has: a prefix of the log.
     state: watch::Sender<Arc<State>>,
-    /// What followers are sent.
-    answers: Mutex<Answers>,
-    /// Whom this node follows, and since when it follows that one or nobody.
+    /// Encoded responses, shared by all followers.
+    answers/*=>responses*/: Mutex<Answers>,
+    /// The node that this node follows, if any, and when that last changed.
     source: watch::Sender<(Option<NodeId>, Instant)>,
-    /// Edge nodes that follow this one, each as often as it does.
+    /// The edge nodes that follow this node, with one entry per open watch.
     followers: Mutex<Vec<NodeId>>,
-    /// On an edge node: the other nodes, as the one that it follows sees them.
-    told: watch::Sender<Arc<BTreeMap<NodeId, Member>>>,
+    /// On an edge node: the members, as reported by the node that it follows.
+    told/*=>reported_members*/: watch::Sender<Arc<BTreeMap<NodeId, Member>>>,
     /// This node's replica, if it has one.
     group: watch::Sender<Option<RaftReplica>>,
     leader: watch::Sender<Option<NodeId>>,
     view: watch::Sender<Arc<ClusterView>>,
-    /// What this node still waits for since its start; `None` once it has come to know its cluster, for good.
-    awaited: watch::Sender<Option<String>>,
-    /// Whether this node is where its seeds are, or has none to ask.
-    placed: watch::Sender<bool>,
+    /// The reason why this node is not ready yet. Permanently `None` once it has caught up with its cluster.
+    awaited/*=>not_ready_reason*/: watch::Sender<Option<String>>,
+    /// Whether the data directory is known to belong to the seeds' cluster, or there are no seeds to check it against.
+    placed/*=>cluster_verified*/: watch::Sender<bool>,
     turn: AtomicUsize,
-    /// The next command's id: counted on from this start's number, which no other start has.
+    /// The next command ID. It starts at a number that is unique to this start of the node.
     command_ids: AtomicU64,
-    /// When the proofs of callers end that the registry knows nothing of.
-    ends: watch::Sender<BTreeSet<Millis>>,
+    /// The expiry times of credentials that are not in the registry, such as JSON Web Tokens.
+    ends/*=>credential_expiries*/: watch::Sender<BTreeSet<Millis>>,
 }
 
 impl RegistryHandle {
@@ -135,13 +150,13 @@ impl RegistryHandle {
         self.inner.command_ids.fetch_add(1, Ordering::Relaxed).max(1)
     }
 
-    /// The highest feature level that this node knows.
+    /// Returns the highest feature level that this node supports.
     pub fn feature_level_max(&self) -> u32 {
         self.inner.links.me().level_max
     }
 
     /// Returns this node's identity as a caller.
-    pub fn own(&self) -> Caller {
+    pub fn own/*=>node_caller*/(&self) -> Caller {
         Caller::node(&self.inner.links.me().name)
     }
 
@@ -178,17 +193,17 @@ impl RegistryHandle {
     }
 
     /// Schedules a recheck of permissions at `time`, when a caller's credential expires.
-    pub fn look_again_at(&self, time: Millis) {
+    pub fn look_again_at/*=>recheck_access_at*/(&self, time: Millis) {
         self.inner.ends.send_if_modified(|ends| ends.insert(time));
     }
 
-    /// Checks that this node has caught up with its cluster since it started. Until then it serves no cluster queries, because its data
-    /// may be stale and its member list incomplete.
+    /// Checks that this node has caught up with its cluster since it started. Until then it serves no cluster queries,
+    /// because its data may be stale and its member list incomplete.
     ///
     /// # Errors
     ///
-    /// `NOT_READY`, with what the node is waiting for.
-    pub fn settled(&self) -> Result<(), v1::Error> {
+    /// `NOT_READY`, with the reason.
+    pub fn settled/*=>check_caught_up*/(&self) -> Result<(), v1::Error> {
         match &*self.inner.awaited.borrow() {
             None => Ok(()),
             Some(awaited) => Err(error(ErrorCode::NotReady, awaited.clone())),
@@ -196,25 +211,25 @@ impl RegistryHandle {
     }
 
     /// Returns whether the data directory is known to belong to the cluster that the seeds lead to.
-    pub fn is_placed(&self) -> bool {
+    pub fn is_placed/*=>is_cluster_verified*/(&self) -> bool {
         *self.inner.placed.borrow()
     }
 
-    /// Waits until [`Self::is_placed`] is true.
-    pub async fn wait_placed(&self) {
+    /// Waits until [`Self::is_cluster_verified`] is true.
+    pub async fn wait_placed/*=>wait_cluster_verified*/(&self) {
         let _ = self.inner.placed.subscribe().wait_for(|placed| *placed).await;
     }
 
-    /// Records that the data directory belongs to that cluster, or that this cannot be determined.
-    pub fn place(&self) {
+    /// Records that the data directory belongs to the seeds' cluster, or that this cannot be determined.
+    pub fn place/*=>mark_cluster_verified*/(&self) {
         self.inner.placed.send_replace(true);
     }
 
-    /// Records what this node is waiting for, if it has not caught up yet.
-    pub fn waits_for(&self, what: impl Into<String>) {
+    /// Updates the reason why this node is not ready. Does nothing once it has caught up.
+    pub fn waits_for/*=>set_not_ready_reason*/(&self, reason: impl Into<String>) {
         self.inner.awaited.send_if_modified(|awaited| {
             awaited.as_mut().is_some_and(|awaited| {
-                *awaited = what.into();
+                *awaited = reason.into();
                 true
             })
         });
@@ -240,7 +255,7 @@ impl RegistryHandle {
         self.inner.group.send_replace(group);
     }
 
-    /// Whether this node leads the registry and may act.
+    /// Whether this node is the registry's leader, and ready to accept proposals.
     pub fn acting(&self) -> bool {
         self.inner.group.borrow().as_ref().is_some_and(|group| group.leadership().borrow().acting)
     }
@@ -279,7 +294,7 @@ impl RegistryHandle {
         });
     }
 
-    /// The node to try when no leader is known: each in turn.
+    /// Returns the next peer to try if no leader is known, in round-robin order.
     fn next_peer(&self) -> Option<NodeId> {
         let state = self.state();
         let mut peers: Vec<NodeId> =

@@ -35,7 +35,7 @@ struct Inner {
 }
 
 impl CheckpointContext {
-    /// The group runs: checkpoints purge its log from now on.
+    /// Records the running Raft group, whose log later checkpoints purge.
     pub fn started(&self, group: RaftReplica) {
         // Set once per replica; a second call would be the same group.
         let _ = self.group.set(group);
@@ -68,7 +68,7 @@ impl Checkpointed for CheckpointContext {
 
 /// This node's replica of the registry.
 pub struct RegistryReplica {
-    kept: Arc<CheckpointContext>,
+    kept/*=>context*/: Arc<CheckpointContext>,
     registry: RegistryHandle,
     storage: Storage,
     entries: Vec<WatchEntry>,
@@ -93,8 +93,8 @@ impl RegistryReplica {
             }
             registry.publish(&inner.state, Vec::new());
         }
-        let kept = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new() });
-        Ok((RegistryReplica { kept: kept.clone(), registry, storage, entries: Vec::new() }, kept))
+        let context = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new() });
+        Ok((RegistryReplica { kept: context.clone(), registry, storage, entries: Vec::new() }, context))
     }
 }
 
@@ -118,7 +118,7 @@ impl StateMachine for RegistryReplica {
 
     fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<RegistryOutcome> {
         let entry = RegistryEntry::decode(command).map_err(invalid)?;
-        // What comes next may be unknown here, and this copy would become another one than the others have.
+        // Later entries may use features that this version lacks, and applying them would make this replica diverge.
         let level = self.kept.with(|inner| inner.state.level());
         let known = self.registry.feature_level_max();
         if level > known {
@@ -180,7 +180,8 @@ impl StateMachine for RegistryReplica {
             self.entries.clear();
             loop {
                 match self.storage.checkpoint().await {
-                    // The state is here and the log is not purged before it is durable: it can wait.
+                    // Waiting for disk space is safe: the state is in memory, and the log is not purged until the
+                    // checkpoint is durable.
                     Err(error) if is_full(&error) => tokio::time::sleep(FULL_PAUSE).await,
                     taken => return taken,
                 }

@@ -40,8 +40,8 @@ impl ShardOwners {
 
     /// Records a peer's announcement.
     pub fn notice(&self, from: NodeId, notice: &OwnedNotice) {
-        // A node speaks for itself only.
-        let said = notice.owned.iter().filter(|owned| owned.owner == from.0);
-        self.learn(said.map(|owned| (ShardId(owned.shard), Owner { node: from, epoch: Epoch(owned.epoch) })));
+        // A node may announce only its own leadership.
+        let announced = notice.owned.iter().filter(|owned| owned.owner == from.0);
+        self.learn(announced.map(|owned| (ShardId(owned.shard), Owner { node: from, epoch: Epoch(owned.epoch) })));
     }
 }

@@ -19,22 +19,22 @@ use weft_raft::ProposeError;
 
 use super::RegistryHandle;
 
-/// Between two tries.
+/// The delay between attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// How long one try waits for a leader's answer.
-const TRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which one attempt waits for the leader's response.
+const TRY_TIMEOUT/*=>ATTEMPT_TIMEOUT*/: Duration = Duration::from_secs(2);
 
-/// How one try ended.
-enum Try<T> {
+/// The outcome of one attempt.
+enum Try/*=>Attempt*/<T> {
     Done(T),
-    Refused(v1::Error),
-    /// It has not taken effect and will not.
-    NotTaken,
-    /// It may or may not take effect.
+    Refused/*=>Rejected*/(v1::Error),
+    /// The command has not taken effect, and never will.
+    NotTaken/*=>NotApplied*/,
+    /// The command may or may not take effect.
     Unknown,
 }
 
-/// Whether running it again has the same effect as running it once. Commands of a level that knows ids need not.
+/// Whether a command is idempotent. Other commands can be retried only with an ID, which needs feature level `IDS`.
 fn repeatable(command: &RegistryCommand) -> bool {
     matches!(
         command.command,
@@ -58,9 +58,9 @@ fn repeatable(command: &RegistryCommand) -> bool {
     )
 }
 
-/// Whether a refusal says that an earlier try has done what was asked: what was taken out is not there any more.
-fn is_done(command: &RegistryCommand, refusal: &v1::Error) -> bool {
-    matches!(command.command, Some(Command::RemoveInstance(_))) && refusal.code() == ErrorCode::NotFound
+/// Whether an error shows that an earlier attempt succeeded: the instance to remove is already gone.
+fn is_done(command: &RegistryCommand, rejection: &v1::Error) -> bool {
+    matches!(command.command, Some(Command::RemoveInstance(_))) && rejection.code() == ErrorCode::NotFound
 }
 
 pub(super) async fn propose(
@@ -80,10 +80,10 @@ pub(super) async fn propose(
     let mut unknown = false;
     loop {
         match attempt(registry, caller, &command, deadline).await {
-            Try::Done(RegistryOutcome { index, outcome: Some(Outcome::Error(refusal)) }) => {
-                return match unknown && is_done(&command, &refusal) {
+            Try::Done(RegistryOutcome { index, outcome: Some(Outcome::Error(rejection)) }) => {
+                return match unknown && is_done(&command, &rejection) {
                     true => Ok(RegistryOutcome { index, outcome: Some(Outcome::Done(Done {})) }),
-                    false => Err(refusal),
+                    false => Err(rejection),
                 };
             }
             Try::Done(mut outcome) => {
@@ -93,15 +93,15 @@ pub(super) async fn propose(
                 }
                 return Ok(outcome);
             }
-            Try::Refused(refusal) => return Err(refusal),
+            Try::Refused(rejection) => return Err(rejection),
             Try::NotTaken => {}
             Try::Unknown => unknown = true,
         }
-        let over = Instant::now() + RETRY_AFTER >= deadline;
-        if unknown && (over || !repeatable && command.id == 0) {
+        let is_last_attempt = Instant::now() + RETRY_AFTER >= deadline;
+        if unknown && (is_last_attempt || !repeatable && command.id == 0) {
             return Err(error(ErrorCode::OutcomeUnknown, "the registry leader was lost before it responded"));
         }
-        if over {
+        if is_last_attempt {
             return Err(error(ErrorCode::NoOwner, "the registry has no leader that this node can reach"));
         }
         sleep(RETRY_AFTER).await;
@@ -120,7 +120,7 @@ pub async fn serve(
 ) -> Result<RegistryOutcome, v1::Error> {
     match here(registry, caller, &command).await {
         Try::Done(outcome) => Ok(outcome),
-        Try::Refused(refusal) => Err(refusal),
+        Try::Refused(rejection) => Err(rejection),
         Try::NotTaken => Err(led_elsewhere(registry)),
         Try::Unknown => Err(error(ErrorCode::OutcomeUnknown, "leadership was lost before the commit")),
     }
@@ -135,7 +135,7 @@ pub async fn serve_read_index(registry: &RegistryHandle) -> Result<u64, v1::Erro
     read_index_here(registry).await.ok_or_else(|| led_elsewhere(registry))
 }
 
-fn led_elsewhere(registry: &RegistryHandle) -> v1::Error {
+fn led_elsewhere/*=>not_leader_error*/(registry: &RegistryHandle) -> v1::Error {
     let leader = registry.leader().filter(|leader| *leader != registry.inner.me);
     not_owner(leader, "this node does not lead the registry")
 }
@@ -154,20 +154,20 @@ async fn attempt(
     match ask_leader(registry, request, deadline).await {
         Try::Done(Response::Registry(outcome)) => Try::Done(outcome),
         Try::Done(_) => Try::Unknown,
-        Try::Refused(refusal) => Try::Refused(refusal),
+        Try::Refused(rejection) => Try::Refused(rejection),
         Try::NotTaken => Try::NotTaken,
         Try::Unknown => Try::Unknown,
     }
 }
 
-/// Proposes at this node, which leads: what the registry refuses, it refuses to `caller`.
-async fn here(registry: &RegistryHandle, caller: &Caller, command: &RegistryCommand) -> Try<RegistryOutcome> {
+/// Proposes a command on this node's replica. `caller` is used only to log a rejection.
+async fn here/*=>propose_locally*/(registry: &RegistryHandle, caller: &Caller, command: &RegistryCommand) -> Try<RegistryOutcome> {
     let Some(group) = registry.group() else { return Try::NotTaken };
     let state = registry.state();
     if state.cluster_id() != 0
-        && let Err(refusal) = state.knows(command.level)
+        && let Err(rejection) = state.knows(command.level)
     {
-        return Try::Refused(refusal);
+        return Try::Refused(rejection);
     }
     let voters = || group.voters().into_values().collect();
     let log_time = registry.inner.links.log_time(registry.state().log_time(), voters);
@@ -175,8 +175,8 @@ async fn here(registry: &RegistryHandle, caller: &Caller, command: &RegistryComm
     match tokio::time::timeout(TRY_TIMEOUT, group.propose::<RegistryOutcome>(weft_raft::Command::of(&entry))).await {
         Ok(Ok(committed)) => match committed.applied {
             Some(outcome) => {
-                if let Some(Outcome::Error(refusal)) = &outcome.outcome {
-                    tracing::debug!(%caller, reason = refusal.message, "the registry refuses a command");
+                if let Some(Outcome::Error(rejection)) = &outcome.outcome {
+                    tracing::debug!(%caller, reason = rejection.message, "the registry rejected a command");
                 }
                 Try::Done(outcome)
             }
@@ -191,12 +191,12 @@ async fn here(registry: &RegistryHandle, caller: &Caller, command: &RegistryComm
     }
 }
 
-async fn ask_leader(registry: &RegistryHandle, request: Request, deadline: Instant) -> Try<Response> {
+async fn ask_leader/*=>send_to_leader*/(registry: &RegistryHandle, request: Request, deadline: Instant) -> Try<Response> {
     let known = registry.leader().filter(|leader| *leader != registry.inner.me);
     let Some(to) = known.or_else(|| registry.next_peer()) else { return Try::NotTaken };
     let timeout = deadline.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);
-    let answer = match registry.inner.links.ask(to, request, timeout).await {
-        Ok(answer) => answer,
+    let reply = match registry.inner.links.ask(to, request, timeout).await {
+        Ok(reply) => reply,
         Err(lost) => {
             registry.hint(None);
             return match lost {
@@ -205,15 +205,15 @@ async fn ask_leader(registry: &RegistryHandle, request: Request, deadline: Insta
             };
         }
     };
-    match answer {
-        Some(Response::Error(refusal)) => match refusal.code() {
+    match reply {
+        Some(Response::Error(rejection)) => match rejection.code() {
             ErrorCode::NotOwner => {
-                registry.hint((refusal.owner != 0).then_some(NodeId(refusal.owner)));
+                registry.hint((rejection.owner != 0).then_some(NodeId(rejection.owner)));
                 Try::NotTaken
             }
             ErrorCode::NotReady | ErrorCode::NoOwner => Try::NotTaken,
             ErrorCode::OutcomeUnknown => Try::Unknown,
-            _ => Try::Refused(refusal),
+            _ => Try::Refused(rejection),
         },
         Some(response) => {
             registry.hint(Some(to));
@@ -223,17 +223,17 @@ async fn ask_leader(registry: &RegistryHandle, request: Request, deadline: Insta
     }
 }
 
-/// A read point: the index up to which a linearizable read must have applied.
+/// Returns the index that a linearizable read must wait for, from the leader.
 pub(super) async fn read_index(registry: &RegistryHandle, deadline: Instant) -> Result<u64, v1::Error> {
     loop {
         if registry.acting() {
             if let Some(index) = read_index_here(registry).await {
                 return Ok(index);
             }
-        } else if let Try::Done(Response::ReadIndex(answer)) =
+        } else if let Try::Done(Response::ReadIndex(reply)) =
             ask_leader(registry, Request::ReadIndex(ReadIndex {}), deadline).await
         {
-            return Ok(answer.index);
+            return Ok(reply.index);
         }
         if Instant::now() + RETRY_AFTER >= deadline {
             return Err(error(ErrorCode::NoOwner, "the registry has no leader that this node can reach"));
@@ -242,7 +242,7 @@ pub(super) async fn read_index(registry: &RegistryHandle, deadline: Instant) -> 
     }
 }
 
-/// The read point of a leader; `None` if this node is not one, or has no majority.
+/// Returns this node's read index, or `None` if it is not the leader or has no quorum.
 async fn read_index_here(registry: &RegistryHandle) -> Option<u64> {
     let group = registry.group()?;
     let read = tokio::time::timeout(TRY_TIMEOUT, group.read_index()).await.ok()?;
@@ -257,16 +257,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_that_is_gone_was_removed_by_the_try_that_was_not_answered() {
-        let told = |asked: Command, code| {
-            let asked = command(asked);
-            (repeatable(&asked), is_done(&asked, &error(code, "no")))
+    fn not_found_after_unknown_outcome_means_instance_was_removed() {
+        let classify = |proposed: Command, code| {
+            let proposed = command(proposed);
+            (repeatable(&proposed), is_done(&proposed, &error(code, "no")))
         };
         let remove = Command::RemoveInstance(RemoveInstance { id: 3, ..RemoveInstance::default() });
-        assert_eq!(told(remove.clone(), ErrorCode::NotFound), (true, true));
-        assert_eq!(told(remove, ErrorCode::PermissionDenied), (true, false));
-        // Another one of that name may have been made meanwhile.
+        assert_eq!(classify(remove.clone(), ErrorCode::NotFound), (true, true));
+        assert_eq!(classify(remove, ErrorCode::PermissionDenied), (true, false));
+        // Deleting a topic is not idempotent, because one with the same name may have been created meanwhile.
         let delete = Command::DeleteTopic(DeleteTopic::default());
-        assert_eq!(told(delete, ErrorCode::NotFound), (false, false));
+        assert_eq!(classify(delete, ErrorCode::NotFound), (false, false));
     }
 }

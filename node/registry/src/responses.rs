@@ -14,19 +14,19 @@ use weft_proto::internal::v1::{WatchEntry, WatchResponse};
 /// Recent entries kept for followers that resume.
 const TAIL_ENTRIES_MAX: usize = 1024;
 
-/// The answers that followers share.
+/// A cache of encoded responses for followers.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(super) struct Answers/*=>ResponseCache*/ {
     /// The newest entries, by index.
     tail: VecDeque<(u64, Bytes)>,
-    /// A state from which the tail leads on, and its index.
+    /// An encoded state that `tail` continues without a gap, and its index.
     state: Option<(u64, Bytes)>,
-    /// What edge nodes were told last, and of which view.
+    /// The last encoded update for edge nodes, and the view that it was built from.
     news: Option<(Arc<ClusterView>, Bytes)>,
 }
 
 impl Answers {
-    /// Takes in the entries since the last call, if none is left out; `applied`: the index of the newest state.
+    /// Appends the entries since the last call. `applied` is the index of the newest state. A gap clears the tail.
     pub(super) fn publish(&mut self, applied: u64, entries: Vec<WatchEntry>) {
         if self.state.as_ref().is_some_and(|(at, _)| *at >= applied) {
             // The index stands still or falls only when a state that contradicted the leader is replaced.
@@ -52,8 +52,11 @@ impl Answers {
         self.state = self.state.take().filter(|(at, _)| self.leads_on(*at));
     }
 
-    /// What a follower lacks that has all before `next` (0: nothing at all), and what it lacks then. `newest`: the newest state, or
-    /// one of a moment ago.
+    /// Returns the frames for a follower whose next index is `next` (0 if it has nothing), and its next index after
+    /// them.
+    ///
+    /// The frames are entries if the tail reaches back far enough, and otherwise a state. `newest` may be slightly
+    /// stale.
     pub(super) fn since(&mut self, next: u64, newest: &State) -> (Vec<Bytes>, u64) {
         let Some(applied) = newest.applied().map(|at| at.index).filter(|applied| *applied >= next) else {
             return (Vec::new(), next);
@@ -72,18 +75,18 @@ impl Answers {
         (vec![frame], at + 1)
     }
 
-    /// What edge nodes are told beside the registry.
+    /// Returns the encoded members and shard leaders for edge nodes.
     pub(super) fn news(&mut self, view: &Arc<ClusterView>) -> Bytes {
-        if let Some((_, told)) = self.news.as_ref().filter(|(of, _)| Arc::ptr_eq(of, view)) {
-            return told.clone();
+        if let Some((_, frame)) = self.news.as_ref().filter(|(of, _)| Arc::ptr_eq(of, view)) {
+            return frame.clone();
         }
-        let told = encoded(Item::News(edge::news(view)));
-        self.news = Some((view.clone(), told.clone()));
-        told
+        let frame = encoded(Item::News(edge::news(view)));
+        self.news = Some((view.clone(), frame.clone()));
+        frame
     }
 
-    /// Whether the tail has all that comes after an index.
-    fn leads_on(&self, after: u64) -> bool {
+    /// Whether the tail contains every entry after index `after`.
+    fn leads_on/*=>covers_after*/(&self, after: u64) -> bool {
         self.tail.front().is_some_and(|(first, _)| *first <= after + 1)
     }
 }
@@ -119,39 +122,39 @@ mod tests {
     }
 
     #[test]
-    fn followers_get_entries_or_a_state_and_what_came_after_it() {
-        let mut answers = Answers::default();
-        let ask = |answers: &mut Answers, next, newest| {
-            let (frames, after) = answers.since(next, &state(newest));
+    fn followers_get_entries_or_a_state_to_continue_from() {
+        let mut cache = Answers::default();
+        let fetch = |cache: &mut Answers, next, newest| {
+            let (frames, after) = cache.since(next, &state(newest));
             (read(&frames), after)
         };
-        assert_eq!(answers.since(0, &State::default()), (vec![], 0), "there is no state yet");
-        answers.publish(10, Vec::new());
-        assert_eq!(ask(&mut answers, 0, 10), (vec![-10], 11));
-        assert_eq!(ask(&mut answers, 11, 10), (vec![], 11));
-        answers.publish(12, entries(11..=12));
-        assert_eq!(ask(&mut answers, 11, 12), (vec![11, 12], 13));
-        assert_eq!(ask(&mut answers, 12, 12), (vec![12], 13));
-        assert_eq!(ask(&mut answers, 5, 12), (vec![-10], 11), "the tail does not reach back so far");
-        answers.publish(13, entries(12..=13));
-        assert_eq!(ask(&mut answers, 0, 13), (vec![-10], 11), "the same state does, and what comes after it");
-        assert_eq!(ask(&mut answers, 13, 13), (vec![13], 14));
-        // A snapshot was installed: entries are left out.
-        answers.publish(20, Vec::new());
-        assert_eq!(ask(&mut answers, 14, 20), (vec![-20], 21));
+        assert_eq!(cache.since(0, &State::default()), (vec![], 0), "there is no state yet");
+        cache.publish(10, Vec::new());
+        assert_eq!(fetch(&mut cache, 0, 10), (vec![-10], 11));
+        assert_eq!(fetch(&mut cache, 11, 10), (vec![], 11));
+        cache.publish(12, entries(11..=12));
+        assert_eq!(fetch(&mut cache, 11, 12), (vec![11, 12], 13));
+        assert_eq!(fetch(&mut cache, 12, 12), (vec![12], 13));
+        assert_eq!(fetch(&mut cache, 5, 12), (vec![-10], 11), "the tail does not reach back so far");
+        cache.publish(13, entries(12..=13));
+        assert_eq!(fetch(&mut cache, 0, 13), (vec![-10], 11), "the cached state is reused while the tail continues it");
+        assert_eq!(fetch(&mut cache, 13, 13), (vec![13], 14));
+        // Installing a snapshot skips entries.
+        cache.publish(20, Vec::new());
+        assert_eq!(fetch(&mut cache, 14, 20), (vec![-20], 21));
     }
 
     #[test]
     fn all_followers_are_sent_the_same_bytes() {
-        let mut answers = Answers::default();
-        answers.publish(1, entries(1..=1));
+        let mut cache = Answers::default();
+        cache.publish(1, entries(1..=1));
         let newest = state(1);
         let view = Arc::new(ClusterView::empty(weft_cluster::ids::NodeId(1)));
         for next in [0, 1] {
-            let one = answers.since(next, &newest).0;
-            let other = answers.since(next, &newest).0;
+            let one = cache.since(next, &newest).0;
+            let other = cache.since(next, &newest).0;
             assert_eq!(one[0].as_ptr(), other[0].as_ptr());
         }
-        assert_eq!(answers.news(&view).as_ptr(), answers.news(&view).as_ptr());
+        assert_eq!(cache.news(&view).as_ptr(), cache.news(&view).as_ptr());
     }
 }

@@ -14,13 +14,13 @@ use weft_link::{Verdict, Verdicts};
 
 use super::RegistryHandle;
 
-/// The clock is looked at again after this while a token is to end: it may have been set.
-const CLOCK_LOOK: Duration = Duration::from_secs(60);
+/// The longest wait for a credential's expiry, because the wall clock may be changed meanwhile.
+const CLOCK_LOOK/*=>CLOCK_CHECK_INTERVAL*/: Duration = Duration::from_secs(60);
 
 type Members = Arc<BTreeMap<NodeId, Member>>;
 type OwnerMap = Arc<BTreeMap<ShardId, Owner>>;
 
-/// Keeps the view up to date.
+/// Rebuilds and publishes the view whenever one of its inputs changes or a credential expires.
 pub async fn compose(
     registry: RegistryHandle,
     host: Arc<dyn Host>,
@@ -38,13 +38,13 @@ pub async fn compose(
     let mut hint = inner.leader.subscribe();
     let mut placed = inner.placed.subscribe();
     let mut ends = inner.ends.subscribe();
-    let mut told = inner.told.subscribe();
+    let mut reported = inner.told.subscribe();
     loop {
         let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
         hint.borrow_and_update();
         let led = leadership.as_mut().and_then(|leadership| leadership.borrow_and_update().leader);
         let state = states.borrow_and_update().clone();
-        let all = edge::members(&members.borrow_and_update(), &told.borrow_and_update(), &state);
+        let all = edge::members(&members.borrow_and_update(), &reported.borrow_and_update(), &state);
         let (judged, cut_off) = judge(all, &verdicts.borrow_and_update(), inner.me);
         let view = ClusterView {
             me: inner.me,
@@ -83,7 +83,7 @@ pub async fn compose(
             changed = states.changed() => changed,
             changed = verdicts.changed() => changed,
             changed = members.changed() => changed,
-            changed = told.changed() => changed,
+            changed = reported.changed() => changed,
             changed = owners.changed() => changed,
             changed = group.changed() => changed,
             changed = hint.changed() => changed,
@@ -98,16 +98,17 @@ pub async fn compose(
     }
 }
 
-/// How long to wait for the next end of a token, or of another proof, if one is to end.
-fn next_end(view: &ClusterView, ends: &BTreeSet<Millis>) -> Option<Duration> {
+/// Returns the time until the next token or other credential expires, capped at `CLOCK_CHECK_INTERVAL`.
+fn next_end/*=>next_expiry*/(view: &ClusterView, ends: &BTreeSet<Millis>) -> Option<Duration> {
     let other = ends.iter().copied().find(|end| *end > view.as_of);
     let Millis(next) = view.registry.next_token_end(view.as_of).into_iter().chain(other).min()?;
     let left = u64::try_from(next.saturating_sub(view.as_of.0)).unwrap_or_default();
     Some(Duration::from_millis(left).min(CLOCK_LOOK))
 }
 
-/// The link's verdict routes away at once; gossip confirms. Returns also those that it has not confirmed.
-fn judge(
+/// Applies the links' peer statuses to the members, so that routing avoids a failed peer before gossip confirms the
+/// failure. Also returns the peers that gossip reports alive although their link is not up.
+fn judge/*=>apply_peer_statuses*/(
     mut judged: BTreeMap<NodeId, Member>,
     verdicts: &Verdicts,
     me: NodeId,
