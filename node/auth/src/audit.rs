@@ -15,10 +15,10 @@ use weft_cluster::view::ClusterView;
 use weft_host::Host;
 use weft_proto::v1::{Error, ErrorCode, Permission};
 
-/// Notes that wait to be published; what comes beyond them is counted alone.
+/// The maximum number of records waiting to be published. Further ones are dropped and counted.
 const WAITING_MAX: usize = 1_000;
-/// Refusals of one second that are noted: a client that tries for ever fills no topic.
-const REFUSALS_PER_SECOND: u32 = 20;
+/// The maximum number of denials recorded per second, so that a client that retries forever cannot fill the topic.
+const REFUSALS_PER_SECOND/*=>DENIALS_PER_SECOND*/: u32 = 20;
 
 /// An action that a caller performed or attempted. It contains no token secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -50,19 +50,19 @@ pub struct AuditLog(Option<Arc<Inner>>);
 
 struct Inner {
     host: Arc<dyn Host>,
-    notes: mpsc::Sender<AuditRecord>,
-    /// The second that it is, and the refusals that were noted in it.
-    refusals: Mutex<(i64, u32)>,
-    left_out: Counter,
+    notes/*=>records*/: mpsc::Sender<AuditRecord>,
+    /// The current second, and the number of denials in it.
+    refusals/*=>denials*/: Mutex<(i64, u32)>,
+    left_out/*=>dropped*/: Counter,
 }
 
 impl AuditLog {
     /// Creates a log and the receiver of its records. Records beyond 1,000 queued ones are dropped and counted.
     pub fn new(host: Arc<dyn Host>) -> (AuditLog, mpsc::Receiver<AuditRecord>) {
-        let (notes, taken) = mpsc::channel(WAITING_MAX);
+        let (notes, receiver) = mpsc::channel(WAITING_MAX);
         (
             AuditLog(Some(Arc::new(Inner { host, notes, refusals: Mutex::default(), left_out: Counter::default() }))),
-            taken,
+            receiver,
         )
     }
 
@@ -81,19 +81,19 @@ impl AuditLog {
     /// # Errors
     /// Returns the errors of `cluster::access::check`.
     pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
-        access::check(view, caller, wants, on).inspect_err(|refusal| {
-            let what = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
-            self.note(caller, &what, || on.to_string(), Some(refusal));
+        access::check(view, caller, wants, on).inspect_err(|denial| {
+            let action = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
+            self.note(caller, &action, || on.to_string(), Some(denial));
         })
     }
 
     /// Returns whether a caller's actions are audited. Those of nodes are not, because they are in the nodes' logs.
-    pub fn follows(&self, caller: &Caller) -> bool {
+    pub fn follows/*=>is_audited*/(&self, caller: &Caller) -> bool {
         self.0.is_some() && caller.proof != Proof::Node
     }
 
     /// Records an action and its result. At most 20 denials per second are recorded.
-    pub fn note(&self, caller: &Caller, what: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
+    pub fn note/*=>record*/(&self, caller: &Caller, action: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
         let Some(inner) = self.0.as_ref().filter(|_| self.follows(caller)) else { return };
         let at = inner.host.wall();
         let is_refusal = failure.is_some_and(is_refusal);
@@ -101,31 +101,31 @@ impl AuditLog {
             inner.left_out.inc();
             return;
         }
-        let note = AuditRecord {
+        let record = AuditRecord {
             at,
             is_refusal,
             who: caller.principal.to_string(),
             from: caller.remote.map_or_else(String::new, |remote| remote.to_string()),
-            what: what.to_owned(),
+            what: action.to_owned(),
             on: access::without_secrets(&on()),
             outcome: failure.map_or("done", |failure| reason(failure.code())),
             why: failure.map_or_else(String::new, |failure| access::without_secrets(&failure.message)),
         };
-        if inner.notes.try_send(note).is_err() {
+        if inner.notes.try_send(record).is_err() {
             inner.left_out.inc();
         }
     }
 }
 
 impl Inner {
-    /// Whether one more refusal is noted in this second.
-    fn has_room(&self, Millis(now): Millis) -> bool {
-        let mut refusals = self.refusals.lock();
-        if refusals.0 != now / 1_000 {
-            *refusals = (now / 1_000, 0);
+    /// Counts a denial, and returns whether it is within this second's limit.
+    fn has_room/*=>admit_denial*/(&self, Millis(now): Millis) -> bool {
+        let mut denials = self.refusals.lock();
+        if denials.0 != now / 1_000 {
+            *denials = (now / 1_000, 0);
         }
-        refusals.1 += 1;
-        refusals.1 <= REFUSALS_PER_SECOND
+        denials.1 += 1;
+        denials.1 <= REFUSALS_PER_SECOND
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use weft_api::error;
 
     #[test]
-    fn refusals_are_noted_as_far_as_a_second_has_room() {
+    fn denials_are_rate_limited_per_second() {
         let host = TestHost::new(MemoryDisk::default(), 1);
         let (audit, mut notes) = AuditLog::new(host.clone());
         let caller = Caller::anonymous().at(([10, 0, 0, 7], 5_000).into());
@@ -156,15 +156,15 @@ mod tests {
         let text = serde_json::to_string(&all[0]).expect("it is plain");
         let wanted = r#"{"who":"anonymous","from":"10.0.0.7:5000","what":"publish","on":"topic t","outcome":"PERMISSION_DENIED","why":"no"}"#;
         assert_eq!(text, wanted);
-        assert_eq!(noted(None, 2).len(), 2, "what is done is noted in any case");
+        assert_eq!(noted(None, 2).len(), 2, "successful actions are not rate limited");
         host.set_wall(host.wall().0 + 1_000);
         assert_eq!(noted(Some(&refusal), 1).len(), 1);
         audit.note(&Caller::node("n1"), "publish", String::new, None);
-        assert!(notes.try_recv().is_err(), "nodes are in their logs");
+        assert!(notes.try_recv().is_err(), "nodes are not audited");
     }
 
     #[test]
-    fn a_token_that_is_given_for_a_name_is_noted_by_its_id() {
+    fn tokens_in_records_are_replaced_by_their_id() {
         let (audit, mut notes) = AuditLog::new(TestHost::new(MemoryDisk::default(), 1));
         let token = access::Token::write(0xab, &[0xcd; 32]);
         let refusal = error(ErrorCode::NotFound, format!("there is no role \"{}\" nor weft_up", &token[..64]));

@@ -7,9 +7,9 @@ use http::Uri;
 use serde::{Deserialize, Serialize};
 use weft_batch::shown_url;
 
-/// The most that clocks may differ by.
+/// The maximum of `leeway`.
 const LEEWAY_MAX: Duration = Duration::from_secs(300);
-/// Keys are looked at every few minutes: they must be good for longer.
+/// The minimum of `keys_age_max`. Keys must outlive several refresh intervals.
 const KEYS_AGE_MIN: Duration = Duration::from_secs(600);
 
 /// Authentication with JSON Web Tokens (JWT) from an identity provider.
@@ -52,7 +52,7 @@ impl Default for JwtConfig {
 }
 
 impl JwtConfig {
-    /// Where the keys are, if not in a file.
+    /// Returns `jwks` as a URL, or `None` if it is a file.
     pub(super) fn url(&self) -> Option<Uri> {
         self.jwks.contains("://").then(|| self.jwks.parse().ok()).flatten()
     }
@@ -63,7 +63,7 @@ impl JwtConfig {
     /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         let is_on = !self.jwks.is_empty();
-        for (key, value, what) in [
+        for (key, value, remedy) in [
             ("issuer", &self.issuer, "the value of the tokens' `iss` claim"),
             (
                 "audience",
@@ -72,7 +72,7 @@ impl JwtConfig {
             ),
         ] {
             if is_on && value.is_empty() {
-                return Err(format!("access.jwt.{key} is empty, but access.jwt.jwks is set: set it to {what}"));
+                return Err(format!("access.jwt.{key} is empty, but access.jwt.jwks is set: set it to {remedy}"));
             }
             if !is_on && !value.is_empty() {
                 return Err(format!(
@@ -96,7 +96,7 @@ impl JwtConfig {
     }
 }
 
-/// Whether nobody on the way can change what comes from there.
+/// Whether the URL is safe from tampering in transit: HTTPS, or HTTP to loopback.
 fn is_safe(url: &Uri) -> bool {
     let host = url.host().unwrap_or_default();
     match url.scheme_str() {
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_would_open_the_cluster_to_others_is_refused() {
+    fn rejects_unsafe_settings() {
         let good = JwtConfig {
             jwks: "https://id.shop.example/keys".into(),
             issuer: "https://id.shop.example".into(),

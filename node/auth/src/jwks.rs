@@ -12,7 +12,7 @@ use serde_json::Value;
 pub(super) const ALGORITHMS: [&str; 10] =
     ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA", "Ed25519"];
 
-/// A key that checks signatures.
+/// A public key that verifies signatures.
 #[derive(Debug)]
 pub(super) struct Key {
     id: Option<String>,
@@ -22,10 +22,10 @@ pub(super) struct Key {
 
 #[derive(Debug)]
 enum Public {
-    /// The modulus and the exponent: several algorithms have such keys.
+    /// The modulus and the exponent. An RSA key works with several algorithms.
     Rsa(Vec<u8>, Vec<u8>),
-    /// A key of this algorithm alone.
-    Of(&'static str, &'static dyn VerificationAlgorithm, Vec<u8>),
+    /// A key that works with only the named algorithm.
+    Of/*=>SingleAlgorithm*/(&'static str, &'static dyn VerificationAlgorithm, Vec<u8>),
 }
 
 #[derive(Deserialize)]
@@ -95,9 +95,9 @@ impl Key {
         Some(Key { id: jwk.kid, algorithm: jwk.alg, public })
     }
 
-    /// Whether it may be the one that a token names. An algorithm is of one kind of key, so nobody can pass a public key off as
-    /// the secret of another algorithm.
-    pub(super) fn may_be(&self, algorithm: &str, id: Option<&str>) -> bool {
+    /// Whether this key matches a token's algorithm and key ID. The algorithm must fit the key's type, which prevents
+    /// algorithm confusion, such as using a public key as an HMAC secret.
+    pub(super) fn may_be/*=>matches*/(&self, algorithm: &str, id: Option<&str>) -> bool {
         let algorithm = canonical(algorithm);
         let is_its_kind = match &self.public {
             Public::Rsa(..) => rsa(algorithm).is_some(),
@@ -108,8 +108,8 @@ impl Key {
             && id.is_none_or(|id| self.id.as_deref() == Some(id))
     }
 
-    /// Whether a signature of this message is its own.
-    pub(super) fn has_signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+    /// Verifies a signature with this key.
+    pub(super) fn has_signed/*=>verifies*/(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
         let checked = match &self.public {
             Public::Rsa(n, e) => match rsa(algorithm) {
                 Some(parameters) => RsaPublicKeyComponents { n, e }.verify(parameters, message, signature),
@@ -138,14 +138,14 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text).ok().filter(|bytes| !bytes.is_empty())
 }
 
-/// A whole number. Some providers write zeros before it.
+/// Decodes a big-endian integer, and strips the leading zeros that some providers add.
 fn number(text: &str) -> Option<Vec<u8>> {
     let bytes = decoded(text)?;
     let begins = bytes.iter().position(|byte| *byte != 0)?;
     Some(bytes[begins..].to_vec())
 }
 
-/// A point of a curve whose coordinates have so many bytes, as it is written without compression.
+/// Encodes the key's curve point in uncompressed form. Each coordinate must have `bytes` bytes.
 fn point(jwk: &Jwk, bytes: usize) -> Option<Vec<u8>> {
     let x = decoded(&jwk.x)?;
     let y = decoded(&jwk.y)?;
@@ -156,7 +156,7 @@ fn point(jwk: &Jwk, bytes: usize) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// An RSA key, and what it has made of "a message" by RS256 and by PS256.
+    /// An RSA modulus, and its RS256 and PS256 signatures of "a message".
     const RSA: [&str; 3] = [
         "5RhF8tiZcDVS2tUvfM_1UmhnFGt-OGpIVcWV-pi-RubXbpBgv7gDdAyl7B6J2m0Ac8X7B3hU7WlkYVLFuK9eqqjMJmRMy_LiRcAB\
          eqIIG_2JfujbErzPrCZysGeOKhhx1aO880O39VmV00Waggx7nz42w7QPJzBBNU_Gd6LHBIpLUwtYOHDCZ_EzHx1JLNO0nu5d_4fl\
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_set_says_so_and_shows_nothing_of_it() {
+    fn invalid_key_set_error_does_not_leak_content() {
         for (set, part) in [
             ("secret", "not a JSON Web Key Set: error at line 1"),
             (r#"{"keys":"secret"}"#, "not a JSON Web Key Set"),

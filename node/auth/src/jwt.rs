@@ -15,7 +15,7 @@ use weft_cluster::registry::names::shown;
 use super::config::JwtConfig;
 use super::jwks::{ALGORITHMS, Key};
 
-/// Bytes of a token; what is longer is none.
+/// The maximum size of a token. A longer one is treated as malformed.
 const BYTES_MAX: usize = 16 << 10;
 
 /// The `typ` values of JSON Web Tokens that a provider signs with the same keys, but that grant no access.
@@ -29,9 +29,9 @@ const OTHER_TYPES: [&str; 7] = [
     "client-authentication+jwt",
 ];
 
-/// What is wrong with a token.
+/// The reason why a token is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Fault {
+pub(super) enum Fault/*=>RejectReason*/ {
     /// The token is malformed.
     Form,
     /// The algorithm is not allowed.
@@ -57,7 +57,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// For the client.
+    /// Returns the explanation for the client.
     pub(super) fn text(self) -> &'static str {
         match self {
             Fault::Form => "it is malformed",
@@ -75,9 +75,9 @@ impl Fault {
     }
 }
 
-/// What is wrong with a token, and a sentence for the log: nothing in it lets others use the token.
+/// The reason why a token is rejected, and a message for the log. The message never reveals a usable token.
 #[derive(Debug)]
-pub(super) struct Refused(pub(super) Fault, pub(super) String);
+pub(super) struct Refused/*=>TokenRejection*/(pub(super) Fault, pub(super) String);
 
 #[derive(Deserialize)]
 struct Header {
@@ -108,8 +108,8 @@ impl Parts<'_> {
     }
 }
 
-/// Whether a text says that it is a token of this issuer. Nobody has checked that.
-pub(super) fn is_of(token: &str, issuer: &str) -> bool {
+/// Whether `token` claims to be from `issuer`. The signature is not verified.
+pub(super) fn is_of/*=>claims_issuer*/(token: &str, issuer: &str) -> bool {
     Parts::read(token).is_some_and(|parts| parts.claims.get("iss").and_then(Value::as_str) == Some(issuer))
 }
 
@@ -123,8 +123,8 @@ pub(super) fn lacks_key(token: &str, keys: &[Key]) -> bool {
     })
 }
 
-/// Who shows a token at this time, by the keys of the provider.
-pub(super) fn holder(token: &str, keys: &[Key], config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
+/// Verifies a token against `keys` at time `now`, and returns its caller.
+pub(super) fn holder/*=>verify*/(token: &str, keys: &[Key], config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
     let unreadable = || {
         Refused(Fault::Form, "it does not consist of three base64url parts with a JSON header and JSON claims".into())
     };
@@ -171,8 +171,8 @@ fn check_is_bearer_token(media_type: &str, claims: &Map<String, Value>) -> Resul
     Ok(())
 }
 
-/// Who it is by claims that are signed.
-fn believed(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
+/// Validates the claims of a token whose signature has been verified, and returns its caller.
+fn believed/*=>validate_claims*/(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     if text("iss") != Some(config.issuer.as_str()) {
         let why =
@@ -206,19 +206,21 @@ fn believed(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Res
     Ok(Caller::proven(subject, Proof::Claims(claims.into())))
 }
 
-/// Milliseconds since 1970 of a claim. One that is there and is no number is no claim that is missing.
+/// Returns a time claim in Unix milliseconds. A claim that is not a number is an error, rather than being treated as
+/// absent.
 fn time(claims: &Map<String, Value>, name: &str) -> Result<Option<i64>, Refused> {
     let Some(value) = claims.get(name) else { return Ok(None) };
     let seconds = value.as_f64().ok_or_else(|| Refused(Fault::Form, format!("its `{name}` claim is not a number")))?;
     Ok(Some((seconds * 1_000.0) as i64))
 }
 
-/// The groups that a claim names: a list, or one. A name with dots may be a way through objects, as `realm_access.roles`.
+/// Returns the groups in the claim `name`, which is a list or one string. A dotted name, such as `realm_access.roles`,
+/// can be a path through nested objects.
 fn groups(claims: &Map<String, Value>, name: &str) -> Vec<String> {
     let within = || {
-        let mut way = name.split('.');
-        let first = claims.get(way.next()?)?;
-        way.try_fold(first, |at, next| at.get(next))
+        let mut path = name.split('.');
+        let first = claims.get(path.next()?)?;
+        path.try_fold(first, |at, next| at.get(next))
     };
     match claims.get(name).or_else(within) {
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),

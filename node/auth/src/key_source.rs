@@ -17,19 +17,19 @@ use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint};
 
 use super::config::JwtConfig;
 
-/// Bytes of a set of keys.
+/// The maximum size of a key set.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 /// Maximum size of `access.jwt.jwks_token_file`.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 /// Kubernetes offers only the first type, and most other providers only the second.
 const MEDIA_TYPES: &str = "application/jwk-set+json, application/json";
-/// How long an answer may take, from the name to its last byte.
+/// The timeout for fetching a key set, from DNS resolution to the last byte.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The set as it is now.
+/// Loads the current key set.
 ///
 /// # Errors
-/// One sentence: why it cannot be had.
+/// Returns a message if the file or URL cannot be read.
 pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Bytes, String> {
     if let Some(url) = config.url() {
         let got = timeout(TIMEOUT, get(host, &url, config)).await;
@@ -40,10 +40,10 @@ pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Byt
     host.run_blocking(move || file_text(&*disk, &file, BYTES_MAX as u64)).await
 }
 
-/// The beginning of a file, at most so many bytes.
+/// Reads up to `bytes_max` bytes from the start of a file.
 ///
 /// # Errors
-/// What the system says.
+/// Returns the I/O error's message.
 pub(super) fn file_text(disk: &dyn Disk, file: &Path, bytes_max: u64) -> Result<Bytes, String> {
     let read = || {
         let file = disk.open(file, Open::Read)?;
@@ -84,24 +84,24 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Byte
     let Connection { io, .. } = Dialer::believing(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
     let text = |error: hyper::Error| error.to_string();
     let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;
-    let place = url.path_and_query().map_or("/", |place| place.as_str());
-    let mut request = Request::get(place).header(HOST, address).header(USER_AGENT, "weft").header(ACCEPT, MEDIA_TYPES);
+    let target = url.path_and_query().map_or("/", |target| target.as_str());
+    let mut request = Request::get(target).header(HOST, address).header(USER_AGENT, "weft").header(ACCEPT, MEDIA_TYPES);
     if let Some(authorization) = authorization {
         request = request.header(AUTHORIZATION, authorization);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
-    let answered = async move {
-        let answer = server.send_request(request).await.map_err(text)?;
-        if answer.status() != StatusCode::OK {
-            let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status());
+    let fetch = async move {
+        let response = server.send_request(request).await.map_err(text)?;
+        if response.status() != StatusCode::OK {
+            let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status());
             let hint = if is_denied { "; check access.jwt.jwks_token_file" } else { "" };
-            return Err(format!("the response status is {}, not 200{hint}", answer.status()));
+            return Err(format!("the response status is {}, not 200{hint}", response.status()));
         }
-        let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
         body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
     };
-    // The connection ends once nobody is there to ask more.
-    tokio::join!(answered, connection).0
+    // The connection's future finishes once `fetch` has dropped the sender.
+    tokio::join!(fetch, connection).0
 }
 
 async fn roots(host: &Arc<dyn Host>, tls_ca: PathBuf) -> Result<RootCertStore, String> {

@@ -1,7 +1,21 @@
 //! Authentication by Weft token, client certificate or JSON Web Token.
 //!
-//! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. It delegates JSON Web Tokens to
-//! [`IdentityProvider`]. [`AuditLog`] records denials and administrative changes. Authorization is in `cluster::access`.
+//! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. Weft tokens are looked up
+//! in the `ClusterView`, and JSON Web Tokens are delegated to [`IdentityProvider`]. [`AuditLog`] records denials and
+//! administrative changes. Authorization is in `cluster::access`.
+//!
+//! Authentication is synchronous and does no I/O, so it runs on the request's thread. One task refreshes the identity
+//! provider's keys. A frontend awaits [`Authenticator::key_refresh`] first, in case a token is signed with a new key.
+//!
+//! Invariants:
+//!
+//! - A token takes precedence over a certificate. An invalid token is an error, and never falls back to an anonymous
+//!   caller.
+//! - With access control enforced, a token for this node is removed from the request's headers, so services never
+//!   receive it.
+//! - No client credential can name a node, a handler or a group.
+//! - If the provider's keys are unavailable, the error is `NOT_READY`, because clients discard a token after
+//!   `UNAUTHENTICATED`.
 
 mod audit;
 mod config;
@@ -37,7 +51,7 @@ pub use provider::IdentityProvider;
 pub const TOKEN: &str = "weft-token";
 const TOKEN_HEADER: HeaderName = HeaderName::from_static(TOKEN);
 
-/// Bytes that are read of a file with a token.
+/// The maximum number of bytes read from the admin token file.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 
 /// The `[access]` section of the configuration: access control.
@@ -63,7 +77,7 @@ impl AccessConfig {
     /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         if !self.audit_topic.is_empty() {
-            names::check("topic", &self.audit_topic).map_err(|wrong| format!("access.audit_topic: {wrong}"))?;
+            names::check("topic", &self.audit_topic).map_err(|reason| format!("access.audit_topic: {reason}"))?;
             if self.audit_topic.ends_with(".parked") {
                 return Err(
                     "access.audit_topic ends in .parked, which is reserved for dead-letter topics: use another name"
@@ -94,11 +108,11 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
-    let wrong = |why: String| format!("access.admin_token_file: {}: {why}", file.display());
-    let text = key_source::file_text(disk, file, FILE_BYTES_MAX).map_err(wrong)?;
-    let text = weft_batch::text::decode(&text).map_err(|error| wrong(error.to_string()))?;
+    let file_error = |why: String| format!("access.admin_token_file: {}: {why}", file.display());
+    let text = key_source::file_text(disk, file, FILE_BYTES_MAX).map_err(file_error)?;
+    let text = weft_batch::text::decode(&text).map_err(|error| file_error(error.to_string()))?;
     let token = Token::read(text.trim());
-    let none = || wrong("the file does not contain a token; create one with `weft token generate`".into());
+    let none = || file_error("the file does not contain a token; create one with `weft token generate`".into());
     Ok(Some(token.ok_or_else(none)?.record(ADMIN.to_owned(), Vec::new())))
 }
 
@@ -155,15 +169,15 @@ impl Authenticator {
     }
 
     #[cfg(any(test, feature = "testing"))]
-    fn over(view: ClusterView) -> Authenticator {
+    fn over/*=>with_view*/(view: ClusterView) -> Authenticator {
         Authenticator::new(watch::channel(Arc::new(view)).1)
     }
 
     /// Creates a test authenticator that enforces access control and accepts `token` for the administrator `alice`.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of_alice(token: &str) -> Authenticator {
+    pub fn of_alice/*=>for_alice*/(token: &str) -> Authenticator {
         use weft_proto::internal::v1::RegistryState;
-        let tokens = vec![Token::read(token).expect("its form is right").record("alice".into(), vec![])];
+        let tokens = vec![Token::read(token).expect("the token is well-formed").record("alice".into(), vec![])];
         let grants = vec![weft_proto::v1::Grant { role: ADMIN.into(), to: "alice".into() }];
         let state = RegistryState { tokens, grants, ..RegistryState::default() };
         let registry = Arc::new(weft_cluster::registry::State::from_proto(state).expect("a good state"));
@@ -179,7 +193,7 @@ impl Authenticator {
         self.provider.as_ref()?.refresh_for(token?)
     }
 
-    /// Like [`Authenticator::key_refresh`], for the token that [`Authenticator::of_request`] will use.
+    /// Like [`Authenticator::key_refresh`], for the token that [`Authenticator::authenticate_request`] will use.
     pub fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
         let provider = self.provider.as_ref()?;
         match headers.get(TOKEN_HEADER) {
@@ -199,7 +213,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the identity provider's keys are unavailable.
-    pub fn of_request(
+    pub fn of_request/*=>authenticate_request*/(
         &self,
         headers: &mut HeaderMap,
         certified: Option<&Arc<str>>,
@@ -209,10 +223,11 @@ impl Authenticator {
             return Ok(Caller::anonymous().at(from));
         }
         let own = headers.remove(TOKEN_HEADER);
-        // A service may want a token of the same provider: whoever calls it shows the node's own beside it.
-        let is_its =
+        // A service may need a token from the same provider. If `weft-token` is present, such a token is left for the
+        // service.
+        let is_from_provider =
             |token: &str| own.is_none() && self.provider.as_ref().is_some_and(|provider| provider.is_its(token));
-        let bearer = bearer_token(headers).filter(|token| is_token(token) || is_its(token)).map(str::to_owned);
+        let bearer = bearer_token(headers).filter(|token| is_token(token) || is_from_provider(token)).map(str::to_owned);
         if bearer.is_some() {
             headers.remove(AUTHORIZATION);
         }
@@ -223,10 +238,10 @@ impl Authenticator {
     /// Authenticates by `token` if there is one, otherwise by the name in the client certificate.
     ///
     /// # Errors
-    /// As for [`Authenticator::of_request`].
+    /// As for [`Authenticator::authenticate_request`].
     pub fn caller(&self, token: Option<&str>, certified: Option<&Arc<str>>, from: SocketAddr) -> Result<Caller, Error> {
         let caller = self.shown(token, certified).map(|caller| caller.at(from));
-        caller.inspect_err(|refusal| self.audit_failed_sign_in(&Caller::anonymous().at(from), refusal))
+        caller.inspect_err(|failure| self.audit_failed_sign_in(&Caller::anonymous().at(from), failure))
     }
 
     /// Records a failed authentication in the audit log.
@@ -246,7 +261,7 @@ impl Authenticator {
         }
     }
 
-    fn shown(&self, token: Option<&str>, certified: Option<&Arc<str>>) -> Result<Caller, Error> {
+    fn shown/*=>identify*/(&self, token: Option<&str>, certified: Option<&Arc<str>>) -> Result<Caller, Error> {
         if !self.is_enforced {
             return Ok(Caller::anonymous());
         }
@@ -258,7 +273,7 @@ impl Authenticator {
                 || error(ErrorCode::Unauthenticated, "malformed token: Weft tokens have the form weft_ID_SECRET");
             return Token::read(token).ok_or_else(unreadable)?.holder(&self.view.borrow().registry);
         }
-        // A name that only nodes and groups have is no client's, whoever has signed it.
+        // A client cannot use a name that is reserved for nodes, handlers or groups, even with a valid certificate.
         let certified = certified.filter(|name| check_principal(name).is_ok());
         Ok(certified.map_or_else(Caller::anonymous, |name| Caller::proven(name, Proof::Certificate)))
     }
@@ -287,7 +302,7 @@ impl Authenticator {
             return Ok(());
         }
         let checked = access::check_known(&self.view.borrow(), caller);
-        checked.inspect_err(|refusal| self.audit.note(caller, "look", || "the cluster".to_owned(), Some(refusal)))
+        checked.inspect_err(|denial| self.audit.note(caller, "look", || "the cluster".to_owned(), Some(denial)))
     }
 }
 
@@ -304,14 +319,14 @@ mod tests {
     }
 
     #[test]
-    fn the_audit_has_no_name_that_a_group_could_park_events_under() {
+    fn rejects_dead_letter_name_for_audit_topic() {
         let named = |name: &str| AccessConfig { audit_topic: name.into(), ..AccessConfig::default() }.check();
         assert_eq!((named(""), named("weft.audit")), (Ok(()), Ok(())));
         assert!(named("orders.billing.parked").is_err_and(|why| why.contains("access.audit_topic")));
     }
 
     #[test]
-    fn a_token_names_its_holder_and_goes_no_further() {
+    fn token_identifies_caller_and_is_removed() {
         let token = Token::write(1, &[7; 32]);
         let access = Authenticator::of_alice(&token);
         let certified: Arc<str> = "bob".into();
@@ -331,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_the_provider_counts_and_one_of_others_goes_on() {
+    fn accepts_provider_token_and_forwards_foreign_one() {
         use super::jwt::tests::{Issuer, claims, config};
         let host = weft_host::testing::TestHost::new(weft_host::testing::MemoryDisk::default(), 1);
         let exp = weft_host::Host::wall(&*host).0 / 1_000 + 100;
@@ -356,7 +371,7 @@ mod tests {
     fn no_certificate_makes_a_client_a_node_or_a_handler() {
         let access = Authenticator::of_alice(&Token::write(1, &[7; 32]));
         for name in ["node:n1", "handler:default/orders", "group:ops", "anonymous"] {
-            let caller = access.caller(None, Some(&name.into()), FROM).expect("nobody in particular");
+            let caller = access.caller(None, Some(&name.into()), FROM).expect("an anonymous caller");
             assert_eq!(caller, Caller::anonymous().at(FROM), "{name}");
         }
     }

@@ -26,25 +26,25 @@ use super::jwt::{self, Fault, Refused};
 use super::key_source;
 use super::{AccessConfig, AccessMode};
 
-/// How often the keys are looked at, and how soon again if they could not be had.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
-const AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// The interval between refreshes, and the shorter one after a failure.
+const LOOK_EVERY/*=>REFRESH_INTERVAL*/: Duration = Duration::from_secs(60);
+const AGAIN_AFTER/*=>RETRY_INTERVAL*/: Duration = Duration::from_secs(10);
 /// Minimum time between refreshes, so that tokens with invented key IDs cannot flood the provider.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// Maximum time for which a request waits for a refresh.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of requests that wait for a refresh. Further ones get `NOT_READY`.
 const WAITING_MAX: usize = 1_024;
-/// Tokens that are remembered: their signatures are not checked again. With more, all are forgotten.
+/// The maximum number of verified tokens in the cache. A full cache is cleared.
 const CALLERS_MAX: usize = 10_000;
-/// Between two lines in the log on tokens that are refused: others are counted alone.
-const TOLD_EVERY_MS: u64 = 1_000;
+/// The minimum time between log lines about rejected tokens. Rejections in between are only counted.
+const TOLD_EVERY_MS/*=>LOG_INTERVAL_MS*/: u64 = 1_000;
 
-/// Is told when the proof of a caller ends, so that what it has opened ends, too.
+/// A callback that receives a token's expiry time, so that the caller's open streams can be closed then.
 pub(crate) type CredentialExpiry = Arc<dyn Fn(Millis) + Send + Sync>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Why {
+struct Why/*=>RejectLabels*/ {
     reason: Fault,
 }
 
@@ -52,23 +52,24 @@ struct Why {
 pub struct IdentityProvider {
     host: Arc<dyn Host>,
     config: JwtConfig,
-    ending: CredentialExpiry,
-    known: Mutex<Option<Arc<Known>>>,
-    /// A token names a key that is not here.
+    ending/*=>on_expiry*/: CredentialExpiry,
+    known/*=>key_set*/: Mutex<Option<Arc<Known>>>,
+    /// Notified when a token needs a key that this node lacks.
     missed: Notify,
     refreshes_started: AtomicU64,
     /// The number of finished refreshes, including failed ones. Each receiver is a waiting request.
     refreshes_finished: watch::Sender<u64>,
-    told_ms: AtomicI64,
+    told_ms/*=>last_logged_ms*/: AtomicI64,
     refused: Family<Why, Counter>,
     failed: Counter,
 }
 
-/// The keys as they were last had.
-struct Known {
+/// The most recently loaded keys.
+struct Known/*=>CachedKeySet*/ {
     keys: Vec<Key>,
     at: Instant,
-    /// By the hashes of their tokens. They go with the keys that have signed them.
+    /// Verified callers, by the hash of their token. The cache is discarded with the keys, so a withdrawn key stops
+    /// working.
     callers: Mutex<HashMap<[u8; 32], Caller>>,
 }
 
@@ -82,7 +83,7 @@ impl IdentityProvider {
     pub async fn start(
         host: &Arc<dyn Host>,
         config: &AccessConfig,
-        ending: CredentialExpiry,
+        on_expiry: CredentialExpiry,
         reload: Arc<Notify>,
         tasks: &Tasks,
     ) -> Result<Option<Arc<IdentityProvider>>, String> {
@@ -90,7 +91,7 @@ impl IdentityProvider {
         if config.jwks.is_empty() || *mode == AccessMode::Off {
             return Ok(None);
         }
-        let provider = Arc::new(IdentityProvider::new(host.clone(), config.clone(), ending));
+        let provider = Arc::new(IdentityProvider::new(host.clone(), config.clone(), on_expiry));
         if config.url().is_none() {
             let keys = provider.load().await?;
             jwks::check_usable(&keys).map_err(|reason| provider.failure(&reason))?;
@@ -100,11 +101,11 @@ impl IdentityProvider {
         Ok(Some(provider))
     }
 
-    pub(super) fn new(host: Arc<dyn Host>, config: JwtConfig, ending: CredentialExpiry) -> IdentityProvider {
+    pub(super) fn new(host: Arc<dyn Host>, config: JwtConfig, on_expiry: CredentialExpiry) -> IdentityProvider {
         IdentityProvider {
             host,
             config,
-            ending,
+            ending: on_expiry,
             known: Mutex::default(),
             missed: Notify::new(),
             refreshes_started: AtomicU64::new(0),
@@ -129,7 +130,7 @@ impl IdentityProvider {
         );
     }
 
-    async fn follow(self: Arc<Self>, reload: Arc<Notify>) {
+    async fn follow/*=>refresh_loop*/(self: Arc<Self>, reload: Arc<Notify>) {
         loop {
             let number = self.refreshes_started.fetch_add(1, Ordering::SeqCst) + 1;
             let pause = match self.load().await {
@@ -194,20 +195,20 @@ impl IdentityProvider {
         }))
     }
 
-    /// From now on these keys count.
-    pub(super) fn believe(&self, keys: Vec<Key>, at: Instant) {
+    /// Replaces the keys, and clears the cache of verified tokens.
+    pub(super) fn believe/*=>set_keys*/(&self, keys: Vec<Key>, at: Instant) {
         *self.known.lock() = Some(Arc::new(Known { keys, at, callers: Mutex::default() }));
     }
 
-    /// Whether a text is a token of this provider, by its own words.
-    pub(super) fn is_its(&self, token: &str) -> bool {
+    /// Whether `token` claims to be from this provider. The signature is not verified.
+    pub(super) fn is_its/*=>is_claimed_issuer*/(&self, token: &str) -> bool {
         jwt::is_of(token, &self.config.issuer)
     }
 
     /// Returns the caller that a token identifies.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the keys are too old to tell.
+    /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the keys are missing or too old.
     pub(super) fn caller(&self, token: &str) -> Result<Caller, Error> {
         let known = self.current().ok_or_else(|| {
             let message = "the token cannot be verified: this node cannot load the issuer's keys (access.jwt.jwks)";
@@ -241,13 +242,13 @@ impl IdentityProvider {
         Ok(caller)
     }
 
-    fn refuse(&self, Refused(fault, why): Refused, Millis(now): Millis) -> Error {
+    fn refuse/*=>reject*/(&self, Refused(fault, why): Refused, Millis(now): Millis) -> Error {
         self.refused.get_or_create(&Why { reason: fault }).inc();
         if fault == Fault::Key {
             self.missed.notify_one();
         }
-        let told = self.told_ms.load(Ordering::Relaxed);
-        if now.abs_diff(told) >= TOLD_EVERY_MS {
+        let last_logged = self.told_ms.load(Ordering::Relaxed);
+        if now.abs_diff(last_logged) >= TOLD_EVERY_MS {
             self.told_ms.store(now, Ordering::Relaxed);
             tracing::warn!(why, "rejected a JSON Web Token; at most one rejection per second is logged");
         }
@@ -267,7 +268,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_keys_count_for_a_while() {
+    async fn cached_keys_are_valid_until_keys_age_max() {
         let host = TestHost::new(MemoryDisk::default(), 1);
         let ends: Arc<Mutex<Vec<Millis>>> = Arc::default();
         let noted = ends.clone();
@@ -280,8 +281,8 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(&*provider.caller(&token).expect("it is good").principal, "alice");
         }
-        assert_eq!(*ends.lock(), [Millis((now + 1_000_000 + 30) * 1_000)], "the second time it is remembered");
-        let refused = provider.caller(&Issuer::new(2).token(&claims(json!({})))).expect_err("of somebody else");
+        assert_eq!(*ends.lock(), [Millis((now + 1_000_000 + 30) * 1_000)], "the second call uses the cache");
+        let refused = provider.caller(&Issuer::new(2).token(&claims(json!({})))).expect_err("another key signed it");
         assert_eq!(refused.message, "the token was rejected: its signature is invalid");
         tokio::time::advance(config().keys_age_max).await;
         assert_eq!(provider.caller(&token).expect_err("the keys are too old").code(), ErrorCode::NotReady);
@@ -290,17 +291,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_said_of_the_keys_url_lets_nobody_in() {
+    async fn load_error_hides_url_credentials() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let config = JwtConfig { jwks: "http://me:5ec2e7@127.0.0.1:1/keys?key=5ec2e7".into(), ..config() };
         let provider = IdentityProvider::new(host, config, Arc::new(|_| {}));
-        let why = provider.load().await.expect_err("nobody is there");
+        let why = provider.load().await.expect_err("the URL is unreachable");
         assert!(why.starts_with("access.jwt.jwks: http://") && why.contains("127.0.0.1:1/keys"), "{why}");
         assert!(!why.contains("5ec2e7"), "{why}");
     }
 
     #[tokio::test]
-    async fn a_file_without_keys_keeps_a_node_from_its_start() {
+    async fn missing_key_file_fails_startup() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let config = AccessConfig { mode: AccessMode::Enforce, jwt: config(), ..AccessConfig::default() };
         let tasks = Tasks::new(host.clone());

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::*;
 use crate::jwks;
 
-/// When these tests are: 1,000 s since 1970.
+/// The current time in these tests: 1,000 s after the Unix epoch.
 pub(crate) const NOW: Millis = Millis(1_000_000);
 
 /// A provider with one key, `k`.
@@ -51,7 +51,7 @@ pub(crate) fn config() -> JwtConfig {
     JwtConfig { jwks: "keys.json".into(), issuer, audience, ..JwtConfig::default() }
 }
 
-/// What a good token says, with these changes.
+/// Returns the claims of a valid token with `changes` applied. A null removes a claim.
 pub(crate) fn claims(changes: Value) -> Value {
     let mut claims = json!({"iss": "https://id", "aud": "weft", "sub": "alice", "exp": 1_100, "groups": ["ops"]});
     let all = claims.as_object_mut().expect("an object");
@@ -67,7 +67,7 @@ fn fault(token: &str) -> Fault {
 }
 
 #[test]
-fn a_good_token_says_whose_it_is() {
+fn valid_token_yields_principal_and_groups() {
     let issuer = Issuer::new(1);
     let groups = |changes: Value, config: &JwtConfig| {
         let caller = holder(&issuer.token(&claims(changes)), &issuer.keys(), config, NOW).expect("it is good");
@@ -84,7 +84,7 @@ fn a_good_token_says_whose_it_is() {
 }
 
 #[test]
-fn claims_that_do_not_fit_are_refused_each_for_its_reason() {
+fn rejects_each_invalid_claim_with_its_reason() {
     let issuer = Issuer::new(1);
     for (changes, wanted) in [
         (json!({"exp": 969}), Fault::Expired),
@@ -109,12 +109,12 @@ fn claims_that_do_not_fit_are_refused_each_for_its_reason() {
 }
 
 #[test]
-fn what_the_provider_has_not_signed_is_refused() {
+fn rejects_tokens_not_signed_by_provider() {
     let issuer = Issuer::new(1);
     let good = claims(json!({}));
     let none = sealed(&json!({"alg": "none"}), &good, |_| Vec::new());
     assert_eq!(fault(&none), Fault::Algorithm);
-    // The public key is no secret: it must not do as that of an HMAC.
+    // Algorithm confusion: the public key must not work as an HMAC secret.
     let public = issuer.0.public_key().as_ref().to_vec();
     let confused = |text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &public), text).as_ref().to_vec();
     assert_eq!(fault(&sealed(&json!({"alg": "HS256", "kid": "k"}), &good, confused)), Fault::Algorithm);
@@ -172,7 +172,7 @@ fn fuzz_json_web_tokens() {
     let config = config();
     weft_fuzz::run(&[good.clone().into()], |input| {
         let text = String::from_utf8_lossy(input);
-        // The last digit of base64 has bits that count for nothing, but those are refused as well.
+        // The last base64 digit has unused bits, but the decoder rejects changes to those too.
         assert!(text == good || holder(&text, &keys, &config, NOW).is_err(), "{text}");
     });
 }

@@ -18,7 +18,7 @@ use weft_host::production::Production;
 use super::*;
 use crate::jwt::tests::{Issuer, claims, config};
 
-/// What the endpoint expects and returns.
+/// A fake JWKS endpoint: the bearer token that it requires, and the key set that it returns.
 struct Endpoint {
     token: &'static str,
     key_set: String,
