@@ -1,4 +1,4 @@
-//! The load-balancing pool (rotation) of each service.
+//! The load-balancing pool of each service.
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use super::sampling::Turns;
 use super::stats::{CallStats, ServiceMeter};
 
 /// This node's state for a service, which outlives views.
-pub(super) struct Tally {
+pub(super) struct Tally/*=>ServiceState*/ {
     /// The number of calls, without retries.
     pub(super) calls: AtomicU64,
     budget: Mutex<Budget>,
@@ -38,37 +38,37 @@ pub(super) struct Tally {
     pub(super) meter: Arc<ServiceMeter>,
 }
 
-/// An instance in a rotation.
+/// An instance in a load-balancing pool.
 pub(super) struct Member {
     pub(super) instance: Arc<InstanceRecord>,
     pub(super) home: NodeId,
     pub(super) hash: u64,
-    pub(super) seen: Arc<InstanceStats>,
+    pub(super) seen/*=>stats*/: Arc<InstanceStats>,
 }
 
 /// The instances of a service as of one view.
-pub(super) struct Rotation {
+pub(super) struct Rotation/*=>BalancerPool*/ {
     pub(super) view: Arc<ClusterView>,
     pub(super) service: Service,
     pub(super) members: Vec<Member>,
     pub(super) subsets: Subsets,
     /// `None` if the service has neither limits nor a circuit breaker.
     pub(super) limits: Option<ServiceLimits>,
-    pub(super) tally: Arc<Tally>,
+    pub(super) tally/*=>state*/: Arc<Tally>,
 }
 
 type ByName<T> = BTreeMap<String, BTreeMap<String, Arc<T>>>;
 
-/// The rotations of all services that are called through this node. Each is rebuilt when the view changes.
-pub(super) struct Rotations {
+/// The load-balancing pools of all services that are called through this node. Each is rebuilt when the view changes.
+pub(super) struct Rotations/*=>BalancerPools*/ {
     metrics: MeshMetrics,
     config: CallsConfig,
     stats: CallStats,
     /// By namespace and gRPC service.
-    made: RwLock<ByName<Rotation>>,
+    made/*=>pools*/: RwLock<ByName<Rotation>>,
     /// By namespace and service.
-    tallies: Mutex<ByName<Tally>>,
-    seen: Mutex<BTreeMap<InstanceId, Arc<InstanceStats>>>,
+    tallies/*=>services*/: Mutex<ByName<Tally>>,
+    seen/*=>instance_stats*/: Mutex<BTreeMap<InstanceId, Arc<InstanceStats>>>,
 }
 
 impl Rotations {
@@ -76,7 +76,7 @@ impl Rotations {
         Rotations { metrics, config, stats, made: RwLock::default(), tallies: Mutex::default(), seen: Mutex::default() }
     }
 
-    /// The rotation of a gRPC service.
+    /// Returns the load-balancing pool of a service, by the name that clients call.
     ///
     /// # Errors
     /// `UNKNOWN_SERVICE`.
@@ -87,20 +87,20 @@ impl Rotations {
         grpc_service: &str,
     ) -> Result<Arc<Rotation>, Error> {
         {
-            let made = self.made.read();
-            let found = made.get(namespace).and_then(|of| of.get(grpc_service));
+            let pools = self.made.read();
+            let found = pools.get(namespace).and_then(|of| of.get(grpc_service));
             if let Some(rotation) = found.filter(|rotation| Arc::ptr_eq(&rotation.view, view)) {
                 return Ok(rotation.clone());
             }
         }
         let rotation = Arc::new(self.make(view, route::service(view, namespace, grpc_service)?));
-        let mut made = self.made.write();
-        let of = made.entry(namespace.to_owned()).or_default();
+        let mut pools = self.made.write();
+        let of = pools.entry(namespace.to_owned()).or_default();
         of.insert(grpc_service.to_owned(), rotation.clone());
         Ok(rotation)
     }
 
-    fn make(&self, view: &Arc<ClusterView>, service: &Service) -> Rotation {
+    fn make/*=>build*/(&self, view: &Arc<ClusterView>, service: &Service) -> Rotation {
         let tally = self.tally(service);
         let mut seen = self.seen.lock();
         let new_stats = |instance: &InstanceRecord| Arc::new(InstanceStats::new(self.stats.instance(instance)));
@@ -117,7 +117,7 @@ impl Rotations {
         Rotation { view: view.clone(), service: service.clone(), members, subsets, limits, tally }
     }
 
-    fn tally(&self, service: &Service) -> Arc<Tally> {
+    fn tally/*=>service_state*/(&self, service: &Service) -> Arc<Tally> {
         let record = service.record();
         let mut tallies = self.tallies.lock();
         let of = tallies.entry(record.namespace.clone()).or_default();
@@ -140,21 +140,21 @@ impl Rotations {
         tally.clone()
     }
 
-    /// Who has called the services of a namespace, by service and name.
+    /// Returns the named clients of a namespace's services, ordered by service and name.
     pub(super) fn callers(&self, namespace: &str) -> Vec<CallerStats> {
         let tallies = self.tallies.lock();
         let of = tallies.get(namespace).into_iter().flatten();
         of.flat_map(|(service, tally)| tally.callers.of(service)).collect()
     }
 
-    /// Evaluates outlier detection, and forgets the services and instances that are no longer registered.
+    /// Evaluates outlier detection, and drops the state of deregistered services and instances.
     pub(super) fn sweep(&self, view: &ClusterView, now_us: u64) {
         let keep = |namespace: &String, grpc_service: &String| {
             view.registry.service_of_grpc(namespace, grpc_service).is_some()
         };
-        let mut made = self.made.write();
-        retain(&mut made, keep);
-        drop(made);
+        let mut pools = self.made.write();
+        retain(&mut pools, keep);
+        drop(pools);
         let known = |namespace: &String, service: &String| view.registry.service(namespace, service).is_some();
         let mut tallies = self.tallies.lock();
         for (namespace, of) in tallies.iter() {

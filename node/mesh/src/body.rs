@@ -1,6 +1,6 @@
 //! Sources and sinks of bodies.
 //!
-//! Connections and links implement the same two traits, so one loop (`pass`) relays between any pair with backpressure.
+//! Connections and links implement the same two traits, so one loop (`transfer`) relays between any pair with backpressure.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -15,12 +15,12 @@ use weft_proto::v1::ErrorCode;
 use super::failure::CallError;
 use super::protocol::{Head, Protocol};
 
-/// Bytes of a request that are kept until its answer begins, so that it can be sent again. A request that is all here
-/// and not larger goes to another node as one frame.
-pub(super) const KEPT_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a request body that are buffered for a retry. A complete request of at most this size goes to another node
+/// as a single frame.
+pub(super) const KEPT_BYTES_MAX/*=>REPLAY_BYTES_MAX*/: usize = 64 << 10;
 
-/// Less than this cannot be said to an instance.
-const LEFT_MIN: Duration = Duration::from_micros(1);
+/// The smallest timeout that can be sent to an instance.
+const LEFT_MIN/*=>TIME_LEFT_MIN*/: Duration = Duration::from_micros(1);
 
 /// A part of a body.
 pub enum BodyPart<P: Protocol> {
@@ -81,18 +81,18 @@ pub trait CallClient<P: Protocol>: BodySink<P> {
     fn is_answered(&self) -> bool;
 }
 
-/// Which end of a body has failed, and why.
+/// The end of a body transfer that failed.
 #[derive(Debug)]
-pub(super) enum Cut {
+pub(super) enum Cut/*=>TransferError*/ {
     Source(CallError),
     Target,
 }
 
-/// Carries a body from one end to the other.
+/// Relays a body from `source` to `target`, with backpressure.
 ///
 /// # Errors
-/// What kept it from coming to its end.
-pub(super) async fn pass<P: Protocol>(
+/// Identifies the end that failed.
+pub(super) async fn pass/*=>transfer*/<P: Protocol>(
     source: &mut impl BodySource<P>,
     target: &mut impl BodySink<P>,
 ) -> Result<(), Cut> {
@@ -124,10 +124,12 @@ pub(super) async fn pass<P: Protocol>(
     }
 }
 
-/// Carries a request's body, unless it has `ended`; then looks after both ends until it is dropped with the call.
-/// Ends only when the request will not come to its end. A target that takes no more says why in its answer, and what the client
-/// says meanwhile is still heard: room for that answer, too.
-pub(super) async fn pass_and_stay<P: Protocol>(
+/// Relays a request body unless it has already `ended`, and then keeps serving both ends until the future is dropped
+/// with the call.
+///
+/// Resolves only if the source fails. A target that stops accepting data gives the reason in its response. The source
+/// is still read meanwhile, because it also carries the flow-control credit for that response.
+pub(super) async fn pass_and_stay/*=>send_request_body*/<P: Protocol>(
     source: &mut impl BodySource<P>,
     target: &mut impl BodySink<P>,
     ended: bool,
@@ -138,7 +140,7 @@ pub(super) async fn pass_and_stay<P: Protocol>(
     }
 }
 
-async fn carry_and_stay<P: Protocol>(
+async fn carry_and_stay/*=>transfer_then_watch*/<P: Protocol>(
     source: &mut impl BodySource<P>,
     target: &mut impl BodySink<P>,
     ended: bool,
@@ -164,13 +166,13 @@ fn without_trusted_headers<P: Protocol>(mut part: BodyPart<P>) -> BodyPart<P> {
     part
 }
 
-/// What is known of the end of a body whose beginning is kept.
+/// How the buffered part of a body ends.
 enum End<T> {
-    /// More may come.
+    /// More data may follow.
     Open,
-    /// Nothing follows what is kept.
+    /// The body ends with the buffered data.
     Plain,
-    /// These follow.
+    /// Trailers follow the buffered data.
     Trailers(T),
 }
 
@@ -179,13 +181,14 @@ pub struct ReplayableRequest<'a, P: Protocol, S> {
     head: &'a P::Request,
     deadline: Option<Instant>,
     source: S,
-    kept: VecDeque<Bytes>,
-    kept_bytes: usize,
-    /// Parts of `kept` that this attempt has had.
-    given: usize,
-    /// More than is kept has gone.
-    lost: bool,
-    /// Bytes passed on by this attempt, and by the best one so far: those are released once.
+    kept/*=>buffered*/: VecDeque<Bytes>,
+    kept_bytes/*=>buffered_bytes*/: usize,
+    /// The number of buffered parts that the current attempt has read.
+    given/*=>replayed*/: usize,
+    /// Whether the body has outgrown the buffer, so that it cannot be replayed.
+    lost/*=>overflowed*/: bool,
+    /// Bytes forwarded by the current attempt. `released_bytes` is the maximum over all attempts, so that credit is
+    /// released once.
     passed_bytes: usize,
     released_bytes: usize,
     end: End<P::Trailers>,
@@ -207,21 +210,21 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
         }
     }
 
-    /// What goes before the body.
+    /// Returns the request's headers.
     pub(super) fn head(&self) -> &'a P::Request {
         self.head
     }
 
-    /// When its client stops waiting.
+    /// Returns the client's deadline.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// What is left of the deadline, if there is one; at least a microsecond.
+    /// Returns the time until the deadline, if there is one. It is at least a microsecond.
     ///
     /// # Errors
-    /// Nothing is left.
-    pub(super) fn left(&self, now: Instant) -> Result<Option<Duration>, CallError> {
+    /// `DEADLINE` if the deadline has passed.
+    pub(super) fn left/*=>time_left*/(&self, now: Instant) -> Result<Option<Duration>, CallError> {
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
         match left {
             Some(left) if left < LEFT_MIN => Err(CallError::refused(
@@ -264,36 +267,36 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
         }
     }
 
-    /// Gives the whole body at once, if it is all here, small and without trailers.
+    /// Returns the whole body if it is completely buffered, small and without trailers.
     pub(super) fn take_whole(&mut self) -> Option<Vec<Bytes>> {
         let whole = !self.lost && matches!(self.end, End::Plain) && self.kept_bytes <= KEPT_BYTES_MAX;
         if !whole {
             return None;
         }
         self.given = self.kept.len();
-        // It has left its connection's window: others may use that while this call takes its time.
+        // Release the credit now, so that other calls can use the connection's window while this one runs.
         self.release(self.kept_bytes);
         Some(self.kept.iter().cloned().collect())
     }
 
-    /// Nothing follows: no data, no trailers.
+    /// Whether no data or trailers remain to be read.
     pub(super) fn is_empty(&self) -> bool {
         self.given == self.kept.len() && matches!(self.end, End::Plain)
     }
 
-    /// Whether all that was given can be given again.
+    /// Whether everything read so far is still buffered.
     pub(super) fn is_replayable(&self) -> bool {
         !self.lost
     }
 
-    /// Gives all of it again.
+    /// Restarts the body for another attempt.
     pub(super) fn rewind(&mut self) {
-        assert!(!self.lost, "a body that is not kept is not sent again");
+        assert!(!self.lost, "cannot replay a body that outgrew its buffer");
         (self.given, self.passed_bytes) = (0, 0);
     }
 
-    /// The next part that is kept, or the end if it is known.
-    fn next_kept(&mut self) -> Option<BodyPart<P>> {
+    /// Returns the next buffered part, or the end of the body if it is known.
+    fn next_kept/*=>next_buffered*/(&mut self) -> Option<BodyPart<P>> {
         if self.given < self.kept.len() {
             let data = self.kept[self.given].clone();
             self.given += 1;
@@ -326,7 +329,7 @@ impl<P: Protocol, S: BodySource<P>> BodySource<P> for ReplayableRequest<'_, P, S
             return Ok(part);
         }
         self.keep(part);
-        Ok(self.next_kept().expect("a part was just kept"))
+        Ok(self.next_kept().expect("a part was just buffered"))
     }
 
     fn release(&mut self, bytes: usize) {

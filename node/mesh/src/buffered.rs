@@ -8,8 +8,8 @@ use weft_proto::v1::ErrorCode;
 use super::body::{BodyPart, BodySink, BodySource, CallClient};
 use super::{CallError, CallProxy, CallSpec, Protocol};
 
-/// The largest answer that is taken.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a buffered response.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// A complete response.
 pub struct BufferedResponse<P: Protocol> {
@@ -25,21 +25,21 @@ impl<P: Protocol> CallProxy<P> {
     /// Makes a call and buffers the response. `body` must have the protocol's framing.
     ///
     /// # Errors
-    /// As for [`CallProxy::carry`], and `TOO_LARGE` if the response exceeds 4 MiB.
+    /// As for [`CallProxy::proxy`], and `TOO_LARGE` if the response exceeds 4 MiB.
     pub async fn exchange(
         &self,
         call: &CallSpec<'_>,
         head: &P::Request,
         body: Bytes,
     ) -> Result<BufferedResponse<P>, CallError> {
-        let mut answer = Answer { head: None, data: BytesMut::new(), trailers: None };
-        self.carry(call, head, Body(Some(body)), &mut answer).await?;
-        let Answer { head, data, trailers } = answer;
-        Ok(BufferedResponse { head: head.expect("an answer begins with its head"), data: data.freeze(), trailers })
+        let mut buffer = Answer { head: None, data: BytesMut::new(), trailers: None };
+        self.carry(call, head, Body(Some(body)), &mut buffer).await?;
+        let Answer { head, data, trailers } = buffer;
+        Ok(BufferedResponse { head: head.expect("a response starts with its headers"), data: data.freeze(), trailers })
     }
 }
 
-/// A body that is all here; `None` once it is given.
+/// A complete in-memory body. `None` once it has been read.
 pub(super) struct Body(pub(super) Option<Bytes>);
 
 impl<P: Protocol> BodySource<P> for Body {
@@ -51,7 +51,7 @@ impl<P: Protocol> BodySource<P> for Body {
     fn release(&mut self, _: usize) {}
 }
 
-struct Answer<P: Protocol> {
+struct Answer/*=>ResponseBuffer*/<P: Protocol> {
     head: Option<P::Response>,
     data: BytesMut,
     trailers: Option<P::Trailers>,
@@ -60,8 +60,8 @@ struct Answer<P: Protocol> {
 impl<P: Protocol> BodySink<P> for Answer<P> {
     async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
-            BodyPart::Data(data, _) if self.data.len() + data.len() > ANSWER_BYTES_MAX => {
-                let message = format!("the response exceeds the limit of {ANSWER_BYTES_MAX} bytes");
+            BodyPart::Data(data, _) if self.data.len() + data.len() > RESPONSE_BYTES_MAX => {
+                let message = format!("the response exceeds the limit of {RESPONSE_BYTES_MAX} bytes");
                 return Err(CallError::refused(ErrorCode::TooLarge, message));
             }
             BodyPart::Data(data, _) => self.data.extend_from_slice(&data),

@@ -29,12 +29,13 @@ pub struct CallSpec<'a> {
 }
 
 impl<'a> CallSpec<'a> {
-    /// The same call, as part of this trace.
+    /// Returns a copy of the call that belongs to `trace`.
     pub(super) fn traced(&self, trace: &Trace) -> CallSpec<'a> {
         CallSpec { caller: self.caller.traced(trace.clone()), ..self.clone() }
     }
 
-    /// The name that its client goes by: the one that it gives itself, or has proved. A node that acts by itself has none.
+    /// Returns the client's self-reported name, or else its authenticated one. Anonymous callers and nodes have no
+    /// authenticated name.
     pub(super) fn client_name(&self) -> Option<&str> {
         let principal = &*self.caller.principal;
         let proved = Some(principal).filter(|name| *name != ANONYMOUS && !name.starts_with("node:"));

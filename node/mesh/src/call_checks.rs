@@ -37,8 +37,8 @@ impl CallRouter {
         }
         let now = now.into_std();
         let connected = quota::connect(&self.limits, &view, caller, call.namespace, now);
-        let taken = connected.and_then(|()| quota::call(&self.limits, &view, call.namespace, now));
-        taken.inspect_err(|_| {
+        let charged = connected.and_then(|()| quota::call(&self.limits, &view, call.namespace, now));
+        charged.inspect_err(|_| {
             self.shared.metrics.over_quota.inc();
         })
     }

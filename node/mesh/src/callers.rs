@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// Names that are kept for each service. Clients choose them, so there may be any number.
+/// Maximum number of client names per service. Clients choose their names, so the number must be limited.
 const NAMES_MAX: usize = 100;
-/// Bytes of a name: as many as a service's may have.
+/// Maximum length of a client name, the same as for a service name.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The calls from one client to one service.
@@ -20,13 +20,13 @@ pub struct CallerStats {
     pub made: u64,
 }
 
-/// The callers of one service, and how often each has called it.
+/// The number of calls to one service, by client name.
 #[derive(Default)]
 pub(super) struct Callers(Mutex<BTreeMap<Box<str>, u64>>);
 
 impl Callers {
-    /// Counts a call. False if its client has no place any more, or too long a name.
-    pub(super) fn note(&self, caller: &str) -> bool {
+    /// Counts a call. Returns false if the name is too long, or is new and the table is full.
+    pub(super) fn note/*=>record*/(&self, caller: &str) -> bool {
         let mut callers = self.0.lock();
         if let Some(made) = callers.get_mut(caller) {
             *made += 1;
@@ -39,7 +39,7 @@ impl Callers {
         fits
     }
 
-    /// All that are kept, by name.
+    /// Returns the counts, ordered by client name.
     pub(super) fn of(&self, service: &str) -> Vec<CallerStats> {
         let callers = self.0.lock();
         let called = callers.iter().map(|(caller, made)| CallerStats {
@@ -56,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_names_are_kept() {
+    fn limits_number_and_length_of_names() {
         let callers = Callers::default();
         assert!((0..NAMES_MAX).all(|number| callers.note(&format!("client-{number}"))));
-        assert!(!callers.note("one more") && callers.note("client-7"), "those that are known are counted on");
+        assert!(!callers.note("one more") && callers.note("client-7"), "known names are still counted");
         assert!(!Callers::default().note(&"x".repeat(NAME_BYTES_MAX + 1)));
         let kept = callers.of("shop.Cart");
         let seventh = kept.iter().find(|called| called.caller == "client-7").expect("it is kept");

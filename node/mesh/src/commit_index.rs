@@ -16,16 +16,16 @@ type Index = Result<u64, Error>;
 /// Requests the commit index from the registry's leader.
 pub type CommitIndexSource = Arc<dyn Fn() -> BoxFuture<'static, Index> + Send + Sync>;
 
-/// Questions to the leader: one at a time, however many calls wait for an answer.
-pub(super) struct News {
+/// Coalesces commit index queries to the registry's leader, so that one is in flight however many calls wait.
+pub(super) struct News/*=>CommitIndexFetcher*/ {
     newest: CommitIndexSource,
     last: Mutex<Question>,
 }
 
 #[derive(Default)]
-struct Question {
+struct Question/*=>IndexQuery*/ {
     number: u64,
-    answer: Option<Shared<BoxFuture<'static, Index>>>,
+    answer/*=>response*/: Option<Shared<BoxFuture<'static, Index>>>,
 }
 
 impl News {
@@ -33,27 +33,27 @@ impl News {
         News { newest, last: Mutex::default() }
     }
 
-    /// An index not older than this call: the answer to a question that was put after it.
+    /// Returns a commit index from a query that started after this call.
     pub(super) async fn index(&self) -> Index {
         let before = self.lock().number;
         loop {
-            let (number, answer) = self.question(before);
-            let index = answer.await;
+            let (number, response) = self.question(before);
+            let index = response.await;
             if number > before {
                 return index;
             }
         }
     }
 
-    /// The last question, if it came after number `before` or is still under way; else a new one.
-    fn question(&self, before: u64) -> (u64, Shared<BoxFuture<'static, Index>>) {
+    /// Returns the last query if it is newer than number `before` or still in flight. Otherwise starts a new one.
+    fn question/*=>current_query*/(&self, before: u64) -> (u64, Shared<BoxFuture<'static, Index>>) {
         let mut last = self.lock();
         match &last.answer {
-            Some(answer) if last.number > before || answer.peek().is_none() => (last.number, answer.clone()),
+            Some(response) if last.number > before || response.peek().is_none() => (last.number, response.clone()),
             _ => {
-                let answer = (self.newest)().shared();
-                *last = Question { number: last.number + 1, answer: Some(answer.clone()) };
-                (last.number, answer)
+                let response = (self.newest)().shared();
+                *last = Question { number: last.number + 1, answer: Some(response.clone()) };
+                (last.number, response)
             }
         }
     }
@@ -75,12 +75,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn many_calls_ask_together_and_none_takes_an_older_answer() {
-        let asked = Arc::new(AtomicU64::new(0));
+    async fn coalesces_queries_and_never_returns_stale_index() {
+        let queries = Arc::new(AtomicU64::new(0));
         let answers = Arc::new(Semaphore::new(0));
-        let count = asked.clone();
+        let count = queries.clone();
         let permits = answers.clone();
-        let news = News::new(Arc::new(move || {
+        let fetcher = News::new(Arc::new(move || {
             let number = count.fetch_add(1, Ordering::Relaxed) + 1;
             let permits = permits.clone();
             Box::pin(async move {
@@ -88,16 +88,16 @@ mod tests {
                 Ok(number)
             })
         }));
-        let mut first = pin!(news.index());
+        let mut first = pin!(fetcher.index());
         assert!(poll!(&mut first).is_pending());
-        // The question is out already: its answer may be older than these calls.
-        let mut later = pin!(join_all((0..1_000).map(|_| news.index())));
+        // The first query is already in flight, so its result may be too old for these calls.
+        let mut later = pin!(join_all((0..1_000).map(|_| fetcher.index())));
         assert!(poll!(&mut later).is_pending());
         answers.add_permits(1_000);
         assert_eq!(first.await, Ok(1));
         assert!(later.await.iter().all(|index| index.as_ref().is_ok_and(|index| *index > 1)));
-        let count = asked.load(Ordering::Relaxed);
-        assert!(count < 10, "{count} questions for 1,001 calls");
-        assert_eq!(news.index().await, Ok(count + 1));
+        let count = queries.load(Ordering::Relaxed);
+        assert!(count < 10, "{count} queries for 1,001 calls");
+        assert_eq!(fetcher.index().await, Ok(count + 1));
     }
 }

@@ -13,32 +13,32 @@ use weft_telemetry::GaugeGuard;
 use super::PoolContext;
 use super::failure::CallError;
 
-/// How many calls may be on their way to an instance at a time; others wait.
+/// Limits the calls in flight to one instance. Further calls wait.
 pub(super) struct ConcurrencyLimit {
-    /// The key of the configuration that says so.
+    /// The configuration key that sets `max`, for error messages.
     limit: &'static str,
     max: usize,
-    places: Arc<Semaphore>,
+    places/*=>permits*/: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
 
 impl ConcurrencyLimit {
-    /// Room for `max` calls, as `limit` says.
+    /// Creates a limit of `max` calls, set by the configuration key `limit`.
     pub(super) fn new(limit: &'static str, max: usize) -> ConcurrencyLimit {
         ConcurrencyLimit { limit, max, places: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
     }
 
-    /// A place for a call, until it is dropped.
+    /// Waits for a permit for one call.
     ///
     /// # Errors
-    /// `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`. Not a byte was sent.
-    pub(super) async fn enter(
+    /// `OVERLOADED` if too many calls are waiting, or after `calls.room_timeout`. Nothing has been sent then.
+    pub(super) async fn enter/*=>acquire*/(
         &self,
         shared: &PoolContext,
         endpoint: &InstanceEndpoint,
     ) -> Result<OwnedSemaphorePermit, CallError> {
-        if let Ok(place) = self.places.clone().try_acquire_owned() {
-            return Ok(place);
+        if let Ok(permit) = self.places.clone().try_acquire_owned() {
+            return Ok(permit);
         }
         let config = &shared.config;
         let overloaded = |limit: &str, max: usize, message: String| {
@@ -54,7 +54,7 @@ impl ConcurrencyLimit {
             return Err(overloaded("calls.waiting_max", config.waiting_max, message));
         }
         match timeout(config.room_timeout, self.places.clone().acquire_owned()).await {
-            Ok(place) => Ok(place.expect("nobody closes this semaphore")),
+            Ok(permit) => Ok(permit.expect("the semaphore is never closed")),
             Err(_) => {
                 let max = self.max;
                 let limit = self.limit;
@@ -69,16 +69,16 @@ impl ConcurrencyLimit {
     }
 }
 
-/// Counted among those that wait.
+/// Counts a call as waiting until it is dropped.
 struct Waiting<'a> {
     waiting: &'a AtomicUsize,
     _queued: GaugeGuard,
 }
 
 impl Waiting<'_> {
-    fn enter<'a>(room: &'a ConcurrencyLimit, shared: &PoolContext) -> Waiting<'a> {
-        room.waiting.fetch_add(1, Ordering::Relaxed);
-        Waiting { waiting: &room.waiting, _queued: GaugeGuard::new(shared.metrics.queued.clone()) }
+    fn enter<'a>(limit: &'a ConcurrencyLimit, shared: &PoolContext) -> Waiting<'a> {
+        limit.waiting.fetch_add(1, Ordering::Relaxed);
+        Waiting { waiting: &limit.waiting, _queued: GaugeGuard::new(shared.metrics.queued.clone()) }
     }
 }
 

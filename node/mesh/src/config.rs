@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// The most that `hops_max` may be: nodes count with two digits.
+/// Upper bound for `hops_max`, because nodes encode the hop count with two digits.
 pub(super) const HOPS_MOST: u32 = 99;
-/// The most that `header_bytes_max` may be.
+/// Upper bound for `header_bytes_max`.
 pub(super) const HEADER_BYTES_MOST: u64 = 128 << 10;
 
 /// Limits and timeouts for proxying calls to instances.

@@ -26,11 +26,11 @@ pub struct ProxyFailure {
     /// Whether the instance was unreachable, so others should be tried first.
     pub unreachable: bool,
     /// Whether the home node was unreachable or did not know the instance. The cluster view is then about to change.
-    pub homeless: bool,
+    pub homeless/*=>home_unavailable*/: bool,
 }
 
 impl CallError {
-    /// Refused before a byte went out; the instance is not to blame.
+    /// A rejection before any byte was sent, for which the instance is not at fault.
     pub(super) fn refused(code: ErrorCode, message: impl Into<String>) -> CallError {
         CallError::Failed(ProxyFailure {
             error: error(code, message),
@@ -40,25 +40,25 @@ impl CallError {
         })
     }
 
-    /// No byte has come to the instance, and none would now.
+    /// The instance is unreachable, and no byte was sent.
     pub(super) fn unreachable(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::Unreachable, message);
         CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: true, homeless: false })
     }
 
-    /// There is no way to the instance as the view has it, and none comes now.
-    pub(super) fn homeless(message: impl Into<String>) -> CallError {
+    /// The instance's home node is unreachable or does not know the instance, and no byte was sent.
+    pub(super) fn homeless/*=>home_unavailable*/(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::Unreachable, message);
         CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: true, homeless: true })
     }
 
-    /// It may have run.
+    /// The call may or may not have run.
     pub(super) fn unknown(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::OutcomeUnknown, message);
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
     }
 
-    /// It may have run, but its answer is over a limit of the configuration.
+    /// The call may have run, but its response exceeds a configured limit.
     pub(super) fn over(limit: &str, max: u64, message: impl Into<String>) -> CallError {
         let error = over(ErrorCode::OutcomeUnknown, limit, max, message);
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
@@ -72,14 +72,14 @@ impl CallError {
     }
 
     /// Returns the error for an expired deadline.
-    pub fn late() -> CallError {
+    pub fn late/*=>deadline_exceeded*/() -> CallError {
         let error = error(ErrorCode::Deadline, "the call's deadline passed before the response arrived");
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
     }
 }
 
 impl ProxyFailure {
-    /// The connection ended before it took the call: that says nothing about the instance.
+    /// Whether the connection closed before it accepted the call, which does not imply that the instance is down.
     pub(super) fn is_stale(&self) -> bool {
         self.not_sent && !self.unreachable && self.error.code() == ErrorCode::Unreachable
     }

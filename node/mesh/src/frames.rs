@@ -44,12 +44,12 @@ mod field {
     pub(super) const TRAILERS: u32 = 1;
 }
 
-/// Bytes of a head without its headers, roughly.
+/// Approximate size of an encoded call head without its headers.
 const HEAD_BYTES: usize = 128;
-/// Headers of one head or of trailers, at most: HTTP/2 counts 32 bytes for each, and its limits give fewer.
+/// Maximum number of headers or trailers in a frame. HTTP/2 counts 32 bytes per header, so its own limits allow fewer.
 pub(super) const HEADERS_MAX: usize = 16_384;
 
-/// A whole call as a request of the lane.
+/// Encodes a complete call as a single link request.
 pub(super) fn whole_call<'a>(
     instance: InstanceId,
     caller: &Caller,
@@ -69,7 +69,7 @@ pub(super) fn whole_call<'a>(
     parts
 }
 
-/// The first frame of a call's own stream.
+/// Encodes the first frame of a call that has its own stream.
 pub(super) fn open(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>) -> Parts {
     let head = head(instance, caller, request, left, 0);
     let mut open = BytesMut::with_capacity(8);
@@ -112,7 +112,7 @@ fn head(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option
     out
 }
 
-/// A whole answer.
+/// Encodes a complete response to a single-frame call.
 pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&impl Head>) -> Parts {
     let mut inner = BytesMut::with_capacity(16 + headers_bytes(head) + trailers.map_or(0, headers_bytes));
     let Fields { status, headers: pairs, .. } = head.fields();
@@ -134,12 +134,12 @@ pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&i
     parts
 }
 
-/// Any other answer to a whole call.
+/// Encodes any other response to a single-frame call.
 pub(super) fn answer(answer: call_answer::Answer) -> Parts {
     vec![CallAnswer { answer: Some(answer) }.encode_to_vec().into()]
 }
 
-/// The frame that begins an answer; `end`: it is all.
+/// Encodes the frame with a response's headers. `end` means that there is no body.
 pub(super) fn response(head: &impl Head, end: bool) -> Parts {
     let mut inner = BytesMut::with_capacity(8 + headers_bytes(head));
     let Fields { status, headers: pairs, .. } = head.fields();
@@ -149,69 +149,70 @@ pub(super) fn response(head: &impl Head, end: bool) -> Parts {
     wrapped(field::FRAME_RESPONSE, inner)
 }
 
-/// The frame of a piece of a body.
+/// Encodes a frame of body data.
 pub(super) fn data(data: Bytes) -> Parts {
     let mut head = BytesMut::with_capacity(8);
     key(&mut head, field::FRAME_DATA, data.len());
     vec![head.freeze(), data]
 }
 
-/// The frame of a body's end.
+/// Encodes the end of a body without trailers.
 pub(super) fn end() -> Parts {
     wrapped(field::FRAME_TRAILERS, BytesMut::new())
 }
 
-/// The same with trailers.
+/// Encodes the end of a body with trailers.
 pub(super) fn trailers(trailers: &impl Head) -> Parts {
     let mut inner = BytesMut::with_capacity(headers_bytes(trailers));
     headers(&mut inner, field::TRAILERS, trailers.fields().headers);
     wrapped(field::FRAME_TRAILERS, inner)
 }
 
-/// Any other frame.
+/// Encodes any other frame.
 pub(super) fn frame(frame: call_frame::Frame) -> Parts {
     vec![CallFrame { frame: Some(frame) }.encode_to_vec().into()]
 }
 
-/// The first frame of a stream that goes on with a call of the lane.
+/// Encodes the first frame of a stream that carries the response to the single-frame call `id`.
 pub(super) fn continued(id: u64) -> Parts {
     vec![CallOpen { open: Some(call_open::Open::Continued(id)) }.encode_to_vec().into()]
 }
 
-/// A failure as the peer is told it.
+/// Converts a failure to its wire form.
 pub(super) fn failure(failed: ProxyFailure) -> CallFailure {
     CallFailure { error: Some(failed.error), not_sent: failed.not_sent, homeless: failed.homeless }
 }
 
-/// A failure as the peer tells it. It is the home node that knows whether the instance could be reached.
+/// Converts a failure from its wire form. `unreachable` is derived from the home node's error, because only that node
+/// knows whether the instance was reached.
 pub(super) fn failed(failure: CallFailure) -> CallError {
     let error = failure.error.unwrap_or_default();
     let unreachable = failure.not_sent && error.code() == weft_proto::v1::ErrorCode::Unreachable;
     CallError::Failed(ProxyFailure { error, not_sent: failure.not_sent, unreachable, homeless: failure.homeless })
 }
 
-/// The head of a request.
+/// Decodes a request's headers.
 ///
 /// # Errors
-/// The peer broke the rules: one sentence.
+/// A one-sentence reason if the peer sent invalid ones.
 pub(super) fn request_of<H: Head>(head: &mut CallHead) -> Result<H, String> {
     let path = std::mem::take(&mut head.path);
     let authority = std::mem::take(&mut head.authority);
     read(Fields { path, authority, headers: std::mem::take(&mut head.headers), ..Fields::default() })
 }
 
-/// The head of an answer.
+/// Decodes a response's headers.
 ///
 /// # Errors
-/// The peer broke the rules: one sentence.
+/// A one-sentence reason if the peer sent invalid ones.
 pub(super) fn response_of<H: Head>(status: u32, headers: Vec<CallHeader>) -> Result<H, String> {
     read(Fields { status, headers, ..Fields::default() })
 }
 
-/// What comes behind a body.
+/// Decodes trailers.
 ///
 /// # Errors
-/// The peer broke the rules: one sentence.
+/// A one-sentence reason if the peer sent invalid ones.
 pub(super) fn trailers_of<H: Head>(headers: Vec<CallHeader>) -> Result<H, String> {
     read(Fields { headers, ..Fields::default() })
 }
@@ -259,7 +260,7 @@ fn header_bytes(name: &[u8], value: &[u8]) -> usize {
     part(name.len()) + part(value.len())
 }
 
-/// Enough room for the headers of a head.
+/// Returns an upper bound for the encoded size of the headers.
 fn headers_bytes(head: &impl Head) -> usize {
     head.fields().headers.map(|(name, value)| 4 + header_bytes(name, value)).sum()
 }

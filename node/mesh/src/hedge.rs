@@ -66,7 +66,7 @@ impl<P: Protocol> CallProxy<P> {
                         first_failure = Some(ended);
                         continue;
                     }
-                    // An instance's error response tells the client more than a broken connection.
+                    // An instance's error response is more useful to the client than a broken connection.
                     let (end, state) = first_failure.filter(|_| ended.0.result.is_err()).unwrap_or(ended);
                     history.last = state;
                     return end;

@@ -23,12 +23,12 @@ use super::link_stream::{LinkClient, LinkSource};
 use super::protocol::Head;
 use super::{CallProxy, CallRouter, Protocol, TrustedHeaders, frames, link_stream, ownership};
 
-/// The largest answer that goes back as one frame.
-const WHOLE_ANSWER_BYTES_MAX: usize = 64 << 10;
-/// The reset of a call that nobody waits for, as HTTP/2 has it (CANCEL).
+/// The largest response that is returned as a single frame.
+const WHOLE_ANSWER_BYTES_MAX/*=>WHOLE_RESPONSE_BYTES_MAX*/: usize = 64 << 10;
+/// The reset code of a cancelled call: CANCEL in HTTP/2.
 const CANCELLED: u32 = 8;
-/// How long after its head an answer may end and still go back as one frame.
-const WHOLE_ANSWER_TIMEOUT: Duration = Duration::from_millis(5);
+/// How long after its headers a response may take to end and still be returned as a single frame.
+const WHOLE_ANSWER_TIMEOUT/*=>WHOLE_RESPONSE_TIMEOUT*/: Duration = Duration::from_millis(5);
 
 /// A call that a peer has forwarded.
 struct ForwardedCall<P: Protocol> {
@@ -67,8 +67,8 @@ impl<P: Protocol> CallProxy<P> {
                 Ok(accepted) => accepted,
                 Err(failure) => return Ok(answer_of(failure)),
             };
-            let (tell, continues) = oneshot::channel();
-            let mut client = WholeClient::new(calls.router.clone(), from, id, tell);
+            let (stream_opened, continues) = oneshot::channel();
+            let mut client = WholeClient::new(calls.router.clone(), from, id, stream_opened);
             let serving = calls.clone();
             let mut work = Box::pin(async move {
                 let ended = serving.serve(&call, Whole(Some(body)), &mut client).await;
@@ -87,7 +87,7 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     /// Attaches the stream on which `home` sends the response to this node's single-frame call `id`.
-    pub fn go_on(&self, home: NodeId, id: u64, stream: LinkStream) {
+    pub fn go_on/*=>attach_response_stream*/(&self, home: NodeId, id: u64, stream: LinkStream) {
         self.router.continuations.give(home, id, stream);
     }
 
@@ -118,9 +118,9 @@ impl<P: Protocol> CallProxy<P> {
         };
         let instance = match known {
             Some(instance) => instance,
-            // A box of its own, so that it takes no room in calls that do not wait.
+            // Boxed, so that it does not enlarge the future of calls that do not wait.
             None => Box::pin(self.router.learn(id, now, deadline)).await.ok_or_else(|| {
-                tracing::debug!(%caller, instance = %id, "a call comes for an instance that is not known here");
+                tracing::debug!(%caller, instance = %id, "received a call for an unknown instance");
                 CallError::homeless(format!("instance {id} is unknown to its home node; it may have been deregistered"))
             })?,
         };
@@ -208,9 +208,9 @@ impl CallRouter {
         Ok(())
     }
 
-    /// An instance that this node does not know of. If its copy of the registry is too old for it (a node that has just
-    /// started), it waits as long as a call waits for an instance.
-    async fn learn(&self, id: InstanceId, now: Instant, deadline: Option<Instant>) -> Option<Arc<InstanceRecord>> {
+    /// Waits for an unknown instance to appear in this node's registry, which may be behind, for example just after
+    /// startup. Waits at most `calls.instance_wait`.
+    async fn learn/*=>await_instance*/(&self, id: InstanceId, now: Instant, deadline: Option<Instant>) -> Option<Arc<InstanceRecord>> {
         let _waiting = self.wait_in_line()?;
         let until = now + self.shared.config.instance_wait;
         let mut views = self.view.clone();
@@ -220,16 +220,16 @@ impl CallRouter {
     }
 }
 
-fn answer_of(failure: CallError) -> Parts {
+fn answer_of/*=>failure_response*/(failure: CallError) -> Parts {
     frames::answer(match failure {
         CallError::Failed(failed) => call_answer::Answer::Failure(frames::failure(failed)),
         CallError::Reset(code) => call_answer::Answer::Reset(code),
-        // Nobody reads it.
+        // The client's node has stopped waiting, so the code is never read.
         CallError::Gone => call_answer::Answer::Reset(CANCELLED),
     })
 }
 
-/// A whole body.
+/// The complete body of a single-frame call.
 struct Whole(Option<Bytes>);
 
 impl<P: Protocol> BodySource<P> for Whole {
@@ -242,15 +242,15 @@ impl<P: Protocol> BodySource<P> for Whole {
     fn release(&mut self, _bytes: usize) {}
 }
 
-/// The client's node of a whole call: its answer is gathered, and goes back as one frame if it is short and quick.
-/// Otherwise a stream of its own takes it.
+/// The receiver of the response to a single-frame call. It buffers the response and returns it as a single frame if it
+/// is small and ends quickly. Otherwise it opens a stream to the client's node.
 struct WholeClient<P: Protocol> {
     router: Arc<CallRouter>,
     from: NodeId,
     id: u64,
     state: State<P>,
-    /// Told when the answer needs a stream.
-    tell: Option<oneshot::Sender<()>>,
+    /// Signalled when the response has moved to its own stream.
+    tell/*=>stream_opened*/: Option<oneshot::Sender<()>>,
 }
 
 enum State<P: Protocol> {
@@ -260,11 +260,11 @@ enum State<P: Protocol> {
 }
 
 impl<P: Protocol> WholeClient<P> {
-    fn new(router: Arc<CallRouter>, from: NodeId, id: u64, tell: oneshot::Sender<()>) -> Self {
-        WholeClient { router, from, id, state: State::Waiting, tell: Some(tell) }
+    fn new(router: Arc<CallRouter>, from: NodeId, id: u64, stream_opened: oneshot::Sender<()>) -> Self {
+        WholeClient { router, from, id, state: State::Waiting, tell: Some(stream_opened) }
     }
 
-    /// The answer to the lane's request, unless it goes on in a stream.
+    /// Finishes the call. Returns the single-frame response, or `None` if the response was sent on a stream.
     async fn end(self, ended: Result<(), CallError>) -> Option<Parts> {
         match (self.state, ended) {
             (State::Streaming { client, .. }, ended) => {
@@ -275,7 +275,7 @@ impl<P: Protocol> WholeClient<P> {
                 Some(frames::whole_answer(&head, &data, trailers.as_ref()))
             }
             (_, Err(failure)) => Some(answer_of(failure)),
-            (State::Waiting, Ok(())) => unreachable!("an answer has a head"),
+            (State::Waiting, Ok(())) => unreachable!("a successful call has response headers"),
         }
     }
 
@@ -286,8 +286,8 @@ impl<P: Protocol> WholeClient<P> {
         let opened = self.router.links.open(self.from, Lane::Call).await;
         let (back, mut target) = link_stream::ends(opened.map_err(|_| CallError::Gone)?, true);
         target.say(frames::continued(self.id)).await?;
-        if let Some(tell) = self.tell.take() {
-            let _ = tell.send(());
+        if let Some(stream_opened) = self.tell.take() {
+            let _ = stream_opened.send(());
         }
         let mut client = LinkClient::new(target, self.router.has_http_extensions());
         if let State::Gathering { head, data, .. } = gathered {
@@ -301,7 +301,7 @@ impl<P: Protocol> WholeClient<P> {
         Ok(())
     }
 
-    /// Passes a part on, on the stream.
+    /// Sends a part on the stream.
     async fn pass_on(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         let State::Streaming { client, back } = &mut self.state else { unreachable!("the stream is open") };
         tokio::select! {
@@ -315,7 +315,7 @@ impl<P: Protocol> WholeClient<P> {
 impl<P: Protocol> BodySink<P> for WholeClient<P> {
     async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match &mut self.state {
-            State::Waiting => unreachable!("an answer begins with its head"),
+            State::Waiting => unreachable!("a response starts with its headers"),
             State::Gathering { data, bytes, trailers, .. } => match part {
                 BodyPart::Data(more, _) if *bytes + more.len() <= WHOLE_ANSWER_BYTES_MAX => {
                     *bytes += more.len();

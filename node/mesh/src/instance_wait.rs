@@ -15,10 +15,10 @@ use super::failure::CallError;
 use super::relay::beside;
 use super::{CallRouter, Protocol};
 
-/// How much one call has waited.
+/// The waiting state of one call.
 #[derive(Default)]
 pub(super) struct InstanceWait {
-    /// When it stops waiting.
+    /// When the call stops waiting.
     until: Option<Instant>,
     /// Whether this node's view contains everything that the registry did when the call arrived.
     caught_up: bool,

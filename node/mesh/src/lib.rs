@@ -1,11 +1,24 @@
 //! The service mesh: load balancing, retries and connection pools for gRPC, Thrift and HTTP calls.
 //!
-//! The client's node selects an instance and retries the call if that is safe (P8). It reaches an instance whose home is this
-//! node over a pooled connection, and any other over the link to its home node, which never forwards the call again. Bodies are
-//! opaque and are streamed with backpressure.
+//! The client's node selects an instance and retries the call if that is safe (P8). It reaches an instance whose home
+//! is this node over a pooled connection, and any other over the link to its home node, which never forwards the call
+//! again. gRPC and HTTP bodies are opaque and are streamed with backpressure. Thrift messages are buffered whole and
+//! translated if necessary.
 //!
-//! [`CallRouter`] holds the state that all protocols share. Frontends call a [`CallProxy`] for their [`Protocol`], which is
-//! implemented by [`Http2Pool`], [`Http1Pool`] and [`ThriftPool`].
+//! [`CallRouter`] holds the state that all protocols share. Frontends call a [`CallProxy`] for their [`Protocol`],
+//! which is implemented by [`Http2Pool`], [`Http1Pool`] and [`ThriftPool`].
+//!
+//! # Tasks
+//!
+//! A call is a future on the frontend's task, and dropping it cancels the call. Calls to owned services, mirrored calls
+//! and each HTTP/2 connection to an instance have their own tasks. Periodic tasks sweep the load-balancing pools and
+//! drain the statistics.
+//!
+//! # Invariants
+//!
+//! - Every error states accurately whether the call may have reached the instance. Retry decisions depend on that.
+//! - A call that may have run is retried only if it is idempotent.
+//! - Data that has been received but not yet read is bounded by each call's window and by `calls.unread_bytes_max`.
 
 mod attempt;
 mod authorization;
@@ -106,8 +119,8 @@ use commit_index::News;
 use remote::Continuations;
 use sampling::Turns;
 
-/// How often connections are looked for that are idle, or whose instance is not what it was. Often enough to see one that
-/// fails its checks before it passes them again.
+/// Interval between sweeps for idle connections and changed instances. It is short enough to notice an unhealthy
+/// instance before it recovers.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// The dependencies of [`CallRouter::new`].
@@ -146,7 +159,7 @@ pub type OnFailed = Arc<dyn Fn(InstanceId, &str) + Send + Sync>;
 /// Proxies calls of one protocol. Cheap to clone.
 pub struct CallProxy<P: Protocol> {
     router: Arc<CallRouter>,
-    /// The connections to instances whose home is here.
+    /// The connection pools of the instances whose home is this node.
     pools: Arc<Mutex<BTreeMap<InstanceId, Arc<P>>>>,
 }
 
@@ -161,18 +174,18 @@ pub struct CallRouter {
     tracer: Tracer,
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
-    news: News,
-    rotations: Rotations,
+    news/*=>commit_index*/: News,
+    rotations/*=>balancer_pools*/: Rotations,
     stats: CallStats,
     continuations: Continuations,
     slots: Arc<HeldSlots>,
     decisions: DecisionLog,
-    /// Of failed calls that are noted.
+    /// Samples failed calls for the decision log.
     failures: Turns,
     rng: AtomicU64,
-    /// Calls that wait for the registry, or for an instance.
+    /// The number of calls that wait for the registry or for an instance.
     waiting: AtomicUsize,
-    /// One for each copy of a call that may be in flight.
+    /// Limits the mirrored calls in flight.
     mirror_permits: Arc<Semaphore>,
     host: Arc<dyn Host>,
     started: Instant,
@@ -186,10 +199,10 @@ pub struct PoolContext {
     /// `thrift.message_bytes_max`.
     thrift_bytes_max: u64,
     metrics: MeshMetrics,
-    /// What calls may hold of what nobody reads.
+    /// The memory budget for call data that its receiver has not read (`calls.unread_bytes_max`).
     unread: MemoryBudget,
-    /// One for each connection to an instance that there may be.
-    places: Arc<Semaphore>,
+    /// Limits the connections to instances (`calls.connections_total_max`).
+    places/*=>connection_permits*/: Arc<Semaphore>,
     failed: OnFailed,
 }
 
@@ -216,7 +229,7 @@ impl CallRouter {
         let rng = AtomicU64::new(host.random_id());
         let rotations = Rotations::new(config.clone(), metrics.clone(), stats.clone());
         let unread = MemoryBudget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
-        let places = Arc::new(Semaphore::new(config.connections_total_max as usize));
+        let connection_permits = Arc::new(Semaphore::new(config.connections_total_max as usize));
         let shared = Arc::new(PoolContext {
             dialer,
             tasks: tasks.clone(),
@@ -224,7 +237,7 @@ impl CallRouter {
             thrift_bytes_max,
             metrics,
             unread,
-            places,
+            places: connection_permits,
             failed,
         });
         let enforces_access = view.borrow().enforces_access;
@@ -252,13 +265,14 @@ impl CallRouter {
         })
     }
 
-    /// One more call waits until the guard drops; `None` if `calls.waiting_max` do already.
-    fn wait_in_line(&self) -> Option<InLine<'_>> {
+    /// Counts a call as waiting until the guard is dropped. Returns `None` if `calls.waiting_max` calls are already
+    /// waiting.
+    fn wait_in_line/*=>enter_wait_queue*/(&self) -> Option<InLine<'_>> {
         self.wait_in_line_leaving(0)
     }
 
-    /// Like `wait_in_line`, but only if `spare` more calls could wait after this one.
-    fn wait_in_line_leaving(&self, spare: usize) -> Option<InLine<'_>> {
+    /// Like `enter_wait_queue`, but only if `spare` more calls could wait after this one.
+    fn wait_in_line_leaving/*=>enter_wait_queue_leaving*/(&self, spare: usize) -> Option<InLine<'_>> {
         let counted = GaugeGuard::new(&self.shared.metrics.waiting);
         let line = InLine { waiting: &self.waiting, _counted: counted };
         (self.waiting.fetch_add(1, Ordering::Relaxed) + spare < self.shared.config.waiting_max).then_some(line)
@@ -268,7 +282,7 @@ impl CallRouter {
         self.started.elapsed().as_micros() as u64
     }
 
-    fn roll(&self) -> u64 {
+    fn roll/*=>random*/(&self) -> u64 {
         rng::mix(self.rng.fetch_add(rng::STEP, Ordering::Relaxed))
     }
 }
@@ -329,7 +343,7 @@ impl<P: Protocol> CallProxy<P> {
         (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms.into()))
     }
 
-    /// Closes what is idle and forgets what is gone, until the node stops.
+    /// Closes idle connections and drops the state of removed services and instances, until the node stops.
     async fn sweep(self) {
         let mut sweeps = interval(SWEEP_EVERY);
         loop {
@@ -344,7 +358,8 @@ impl<P: Protocol> CallProxy<P> {
         }
     }
 
-    /// The connections to an instance whose home is here.
+    /// Returns the pool of a local instance. Creates a new one if there is none or the instance's settings have
+    /// changed.
     fn pool(&self, instance: &InstanceRecord) -> Arc<P> {
         let id = InstanceId(instance.id);
         let mut pools = self.pools.lock();
@@ -357,8 +372,8 @@ impl<P: Protocol> CallProxy<P> {
     }
 }
 
-/// A call that waits.
-struct InLine<'a> {
+/// Counts a call towards `calls.waiting_max` until it is dropped.
+struct InLine/*=>WaitingCall*/<'a> {
     waiting: &'a AtomicUsize,
     _counted: GaugeGuard<&'a Gauge>,
 }

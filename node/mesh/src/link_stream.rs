@@ -22,33 +22,33 @@ use super::frames;
 use super::protocol::{Head, Protocol};
 use super::relay::{relay, while_sending};
 
-/// Bytes of data that may be sent before the receiver has passed them on: the first credit of each side.
+/// Each side's initial credit: the bytes of data that it may send before the receiver has forwarded them.
 const WINDOW_BYTES: usize = 256 << 10;
-/// Credit is given when so much is owed.
+/// Credit is returned once this many bytes are owed.
 const CREDIT_BYTES: usize = WINDOW_BYTES / 4;
 /// The largest piece of data in a frame.
 const DATA_BYTES_MAX: usize = CREDIT_BYTES;
 
-/// What the two ends of a stream share.
+/// The flow-control state that the two halves of a stream share.
 struct Credit {
     /// Bytes that this node may send.
     granted: Semaphore,
-    /// Bytes that the peer may be given.
+    /// Bytes of credit to return to the peer.
     owed: AtomicU32,
     due: Notify,
 }
 
-/// What comes in on a call's stream.
+/// The receiving half of a call's stream.
 pub(super) struct LinkSource<P: Protocol> {
     receive: FrameReceiver,
     items: VecDeque<Item<P>>,
     /// Bytes that the peer may still send.
     window: usize,
-    /// The end of the body has come.
+    /// Whether the end of the body has arrived.
     ended: bool,
-    /// No frame will come.
+    /// Whether the stream has closed.
     closed: bool,
-    /// The peer is the client's node: when it goes, so does the call.
+    /// Whether the peer is the client's node. If that peer disconnects, the call is cancelled.
     from_client: bool,
     credit: Arc<Credit>,
 }
@@ -60,14 +60,14 @@ enum Item<P: Protocol> {
     Failure(CallError),
 }
 
-/// What goes out on a call's stream.
+/// The sending half of a call's stream.
 pub(super) struct LinkTarget<P> {
     send: FrameSender,
     credit: Arc<Credit>,
     protocol: PhantomData<P>,
 }
 
-/// The two ends of a stream. `from_client`: the peer is the client's node.
+/// Splits a stream into its halves. `from_client` is true if the peer is the client's node.
 pub(super) fn ends<P: Protocol>(stream: LinkStream, from_client: bool) -> (LinkSource<P>, LinkTarget<P>) {
     let credit =
         Arc::new(Credit { granted: Semaphore::new(WINDOW_BYTES), owed: AtomicU32::new(0), due: Notify::new() });
@@ -84,7 +84,7 @@ pub(super) fn ends<P: Protocol>(stream: LinkStream, from_client: bool) -> (LinkS
 }
 
 impl<P: Protocol> LinkSource<P> {
-    /// The head of the answer, and whether it is all. Cancel-safe.
+    /// Waits for the response headers, and returns them with whether there is no body. Cancel-safe.
     async fn head(&mut self) -> Result<(P::Response, bool), CallError> {
         match self.item().await? {
             Item::Head(head, end) => Ok((head, end)),
@@ -150,7 +150,7 @@ impl<P: Protocol> LinkSource<P> {
         }
     }
 
-    fn take(&mut self, frame: Bytes) -> Result<(), String> {
+    fn take/*=>handle_frame*/(&mut self, frame: Bytes) -> Result<(), String> {
         let frame = CallFrame::decode(frame).map_err(|error| format!("malformed call frame: {error}"))?;
         let frame = frame.frame.ok_or("empty call frame")?;
         if let call_frame::Frame::Credit(bytes) = frame {
@@ -196,7 +196,7 @@ impl<P: Protocol> LinkSource<P> {
         Ok(())
     }
 
-    /// What it means that the stream ended before the body did.
+    /// Returns the error for a stream that ended before its body did.
     fn lost(&self) -> CallError {
         match self.from_client {
             true => CallError::Gone,
@@ -235,25 +235,25 @@ impl<P: Protocol> BodySource<P> for LinkSource<P> {
         }
         match self.from_client {
             true => CallError::Gone,
-            // What has come is still to be passed on.
+            // The buffered parts must still be forwarded, so `next` reports the end.
             false => pending().await,
         }
     }
 }
 
 impl<P: Protocol> LinkTarget<P> {
-    /// Sends the first frame, or one that is no part of a body.
-    pub(super) async fn say(&mut self, frame: Parts) -> Result<(), CallError> {
+    /// Sends an encoded frame without waiting for credit.
+    pub(super) async fn say/*=>send_frame*/(&mut self, frame: Parts) -> Result<(), CallError> {
         self.send.send(frame).await.map_err(|_| CallError::Gone)
     }
 
-    /// Ends the stream in order.
+    /// Ends the stream gracefully.
     pub(super) fn finish(&mut self) {
         self.send.finish();
     }
 
-    /// Waits for credit for some of `wanted` bytes, and takes it.
-    async fn take(&mut self, wanted: usize) -> Result<usize, CallError> {
+    /// Waits for credit for up to `wanted` bytes, and returns the amount acquired.
+    async fn take/*=>acquire_credit*/(&mut self, wanted: usize) -> Result<usize, CallError> {
         let bytes = wanted.min(DATA_BYTES_MAX);
         loop {
             tokio::select! {
@@ -298,7 +298,7 @@ impl<P: Protocol> BodySink<P> for LinkTarget<P> {
     }
 }
 
-/// The client's node as the home node sees it: where the answer goes.
+/// The client's node, as the receiver of the home node's response.
 pub(super) struct LinkClient<P> {
     target: LinkTarget<P>,
     answered: bool,
@@ -311,12 +311,12 @@ impl<P: Protocol> LinkClient<P> {
         LinkClient { target, answered: false, accepts_interim }
     }
 
-    /// Tells the client's node that it may send the body of a call of an owned service.
+    /// Signals to the client's node that it may send the body of a call of an owned service.
     pub(super) async fn report_admission(&mut self) -> Result<(), CallError> {
         self.target.say(frames::frame(call_frame::Frame::Admitted(true))).await
     }
 
-    /// Ends the stream as the call has ended. A client's node that is gone is told nothing.
+    /// Ends the stream with the call's result. Sends nothing if the client's node is gone.
     pub(super) async fn end(mut self, ended: Result<(), CallError>) {
         let last = match ended {
             Ok(()) => None,
@@ -324,11 +324,11 @@ impl<P: Protocol> LinkClient<P> {
             Err(CallError::Reset(code)) => Some(call_frame::Frame::Reset(code)),
             Err(CallError::Gone) => return,
         };
-        let said = match last {
+        let sent = match last {
             Some(frame) => self.target.say(frames::frame(frame)).await,
             None => Ok(()),
         };
-        if said.is_ok() {
+        if sent.is_ok() {
             self.target.finish();
         }
     }

@@ -21,7 +21,7 @@ impl<P: Protocol> CallProxy<P> {
         let mut again = true;
         loop {
             match self.pool(instance).carry(request, trusted, client).await {
-                // A connection that was already closed says nothing about the instance, so another one is tried.
+                // A connection that was already closed does not imply that the instance is down, so try one more.
                 Err(CallError::Failed(failed)) if again && failed.is_stale() && request.is_replayable() => {
                     request.rewind();
                     again = false;

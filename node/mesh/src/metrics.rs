@@ -18,7 +18,7 @@ use super::failure::CallError;
 use super::outcome::OK;
 use super::overload::OverloadMetrics;
 
-/// Seconds until an answer begins.
+/// The histogram buckets for call durations, in seconds.
 const SECONDS: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 
 /// The metric labels of a service.
@@ -36,7 +36,7 @@ impl Default for ServiceLabel {
     }
 }
 
-/// A service, and how its calls have ended: `outcome`.
+/// The labels of a service and a result code. The `outcome` module assigns the codes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct OutcomeLabels {
     namespace: String,
@@ -44,18 +44,19 @@ pub(crate) struct OutcomeLabels {
     code: &'static str,
 }
 
-/// How long the calls of a service take, by how they end. A call looks no name up and makes none.
-pub(super) struct Times {
+/// The duration histograms of a service, by result code. They are cached, so that a call neither looks up nor allocates
+/// labels.
+pub(super) struct Times/*=>CallDurations*/ {
     label: ServiceLabel,
     seconds: Family<OutcomeLabels, Histogram>,
-    answered: OnceLock<Histogram>,
-    /// Those that the usual call has no part in.
-    complained: Mutex<BTreeMap<&'static str, Histogram>>,
+    answered/*=>succeeded*/: OnceLock<Histogram>,
+    /// The histograms for codes other than OK. Successful calls never take this lock.
+    complained/*=>failed*/: Mutex<BTreeMap<&'static str, Histogram>>,
 }
 
 impl Times {
-    /// Notes a call that has ended with a code.
-    pub(super) fn note(&self, code: &'static str, seconds: f64) {
+    /// Records the duration of a call that ended with `code`.
+    pub(super) fn note/*=>record*/(&self, code: &'static str, seconds: f64) {
         match code {
             OK => self.answered.get_or_init(|| self.of(code)).observe(seconds),
             _ => self.complained.lock().entry(code).or_insert_with(|| self.of(code)).observe(seconds),
@@ -90,7 +91,7 @@ pub struct CodeLabel {
 pub struct MeshMetrics {
     /// Calls made by clients of this node, by service.
     pub calls: Family<ServiceLabel, Counter>,
-    /// Until calls were over, by service and code.
+    /// Call durations, by service and result code.
     seconds: Family<OutcomeLabels, Histogram>,
     services: LabelLimiter<ServiceLabel>,
     /// Retries, by service.
@@ -142,7 +143,7 @@ pub struct MeshMetrics {
 }
 
 impl MeshMetrics {
-    /// Nothing counted yet. `label_sets_max`: services that are counted by name.
+    /// Creates the metrics. At most `label_sets_max` services get their own label.
     pub(super) fn new(label_sets_max: usize) -> Self {
         MeshMetrics {
             seconds: Family::new_with_constructor(|| Histogram::new(SECONDS)),
@@ -175,17 +176,17 @@ impl MeshMetrics {
         }
     }
 
-    /// What a service's calls are counted under.
+    /// Returns the label under which a service's calls are counted.
     pub(super) fn label(&self, namespace: &str, service: &str) -> ServiceLabel {
         self.services.place(ServiceLabel { namespace: namespace.to_owned(), service: service.to_owned() })
     }
 
-    /// Where a service's calls are timed.
+    /// Returns the duration histograms for a service's label.
     pub(super) fn times(&self, label: ServiceLabel) -> Times {
         Times { label, seconds: self.seconds.clone(), answered: OnceLock::new(), complained: Mutex::default() }
     }
 
-    /// Forgets a service that is gone.
+    /// Removes the series of a deregistered service.
     pub(super) fn forget(&self, namespace: &str, service: &str, times: &Times) {
         for gone in self.services.sweep(|label| (&*label.namespace, &*label.service) != (namespace, service)) {
             self.calls.remove(&gone);

@@ -36,7 +36,7 @@ impl<P: Protocol> CallProxy<P> {
     ///
     /// # Errors
     /// Returns the reason why there is no complete response. `client` may have received part of it.
-    pub async fn carry(
+    pub async fn carry/*=>proxy*/(
         &self,
         call: &CallSpec<'_>,
         head: &P::Request,

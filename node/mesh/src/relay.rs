@@ -9,22 +9,22 @@ use super::body::{BodySource, CallClient, Cut, pass};
 use super::failure::CallError;
 use super::protocol::Protocol;
 
-/// Drives a call until its answer is whole. `up` carries the request and ends only if that will not come to its end; `begin` waits
-/// for the head of the answer, its body, and whether that is empty.
+/// Drives a call until its response is complete. `up` sends the request, and resolves only if that fails. `begin`
+/// resolves to the response's headers, its body, and whether the body is empty.
 ///
 /// # Errors
-/// Why there is no answer, or no whole one.
+/// The reason why there is no complete response.
 pub(super) async fn relay<P: Protocol, A: BodySource<P>>(
     mut up: Pin<&mut impl Future<Output = CallError>>,
     begin: Pin<&mut impl Future<Output = Result<(P::Response, A, bool), CallError>>>,
     client: &mut impl CallClient<P>,
 ) -> Result<(), CallError> {
-    let (head, mut answer, end) = while_sending(up.as_mut(), begin, client).await?;
+    let (head, mut body, end) = while_sending(up.as_mut(), begin, client).await?;
     client.head(head, end).await?;
     if end {
         return Ok(());
     }
-    let mut down = pin!(pass(&mut answer, client));
+    let mut down = pin!(pass(&mut body, client));
     tokio::select! {
         biased;
         done = &mut down => match done {
@@ -56,11 +56,11 @@ pub(super) async fn while_sending<P: Protocol, T>(
     }
 }
 
-/// Waits for `work` while the client stays.
+/// Waits for `work`, while serving the client's connection.
 ///
 /// # Errors
-/// `Gone`.
-pub(super) async fn beside<P: Protocol, T>(
+/// `Gone` if the client cancels.
+pub(super) async fn beside/*=>while_connected*/<P: Protocol, T>(
     client: &mut impl CallClient<P>,
     mut work: Pin<&mut impl Future<Output = T>>,
 ) -> Result<T, CallError> {

@@ -29,7 +29,7 @@ pub(super) struct RemoteTarget<'a> {
     pub(super) route: Option<SlotRoute>,
 }
 
-/// Whole calls whose answer may go on in a stream of its own.
+/// The single-frame calls in flight, whose responses may arrive on their own streams.
 #[derive(Default)]
 pub(super) struct Continuations {
     state: Mutex<Waiting>,
@@ -41,7 +41,7 @@ struct Waiting {
     streams: BTreeMap<u64, (NodeId, oneshot::Sender<LinkStream>)>,
 }
 
-/// A call's place among them.
+/// A call's registration in `Continuations`, until it is dropped.
 struct ContinuationSlot<'a> {
     of: &'a Continuations,
     id: u64,
@@ -50,26 +50,26 @@ struct ContinuationSlot<'a> {
 
 impl Continuations {
     fn enter(&self, home: NodeId) -> ContinuationSlot<'_> {
-        let (tell, stream) = oneshot::channel();
+        let (sender, stream) = oneshot::channel();
         let mut waiting = self.lock();
         waiting.last += 1;
         let id = waiting.last;
-        waiting.streams.insert(id, (home, tell));
+        waiting.streams.insert(id, (home, sender));
         ContinuationSlot { of: self, id, stream }
     }
 
-    /// A stream from `home` goes on with a call. One that nobody waits for is dropped, which resets it.
-    pub(super) fn give(&self, home: NodeId, id: u64, stream: LinkStream) {
+    /// Passes a stream from `home` to the call `id`. If no such call is waiting, drops the stream, which resets it.
+    pub(super) fn give/*=>attach*/(&self, home: NodeId, id: u64, stream: LinkStream) {
         let mut waiting = self.lock();
         if waiting.streams.get(&id).is_some_and(|(of, _)| *of == home)
-            && let Some((_, tell)) = waiting.streams.remove(&id)
+            && let Some((_, sender)) = waiting.streams.remove(&id)
         {
             drop(waiting);
-            let _ = tell.send(stream);
+            let _ = sender.send(stream);
         }
     }
 
-    /// Calls whose answer may still need one.
+    /// Returns the number of registered calls.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn count(&self) -> usize {
         self.lock().streams.len()
@@ -129,24 +129,24 @@ impl<P: Protocol> CallProxy<P> {
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
         let router = &self.router;
-        let mut place = router.continuations.enter(to.home);
+        let mut slot = router.continuations.enter(to.home);
         let now = Instant::now();
         let left = request.left(now)?;
         let mut frame =
-            frames::whole_call(InstanceId(to.instance.id), caller, request.head(), left, place.id, body.iter());
+            frames::whole_call(InstanceId(to.instance.id), caller, request.head(), left, slot.id, body.iter());
         drop(body);
         if let Some(route) = to.route {
             frame.insert(0, frames::whole_call_route(route));
         }
         let sent_by = now + router.shared.config.connect_timeout;
-        let asking = router.links.request_by(to.home, Lane::Call, frame, sent_by, request.deadline());
-        let answer = beside(client, pin!(asking)).await?.map_err(|error| router.of_link(to, error))?;
+        let sending = router.links.request_by(to.home, Lane::Call, frame, sent_by, request.deadline());
+        let answer = beside(client, pin!(sending)).await?.map_err(|error| router.of_link(to, error))?;
         let answer = CallAnswer::decode(answer).map_err(|error| unreadable(&error.to_string()))?;
         match answer.answer {
             Some(call_answer::Answer::Whole(whole)) => pass_whole(whole, client).await,
             Some(call_answer::Answer::Failure(failure)) => Err(frames::failed(failure)),
             Some(call_answer::Answer::Reset(code)) => Err(CallError::Reset(code)),
-            Some(call_answer::Answer::Continued(_)) => Box::pin(self.relay_continued(&mut place.stream, client)).await,
+            Some(call_answer::Answer::Continued(_)) => Box::pin(self.relay_continued(&mut slot.stream, client)).await,
             None => Err(unreadable("it is empty")),
         }
     }
@@ -161,10 +161,10 @@ impl<P: Protocol> CallProxy<P> {
         let Ok(Ok(stream)) = beside(client, pin!(stream)).await? else {
             return Err(unreadable("the stream for the rest of the response did not arrive"));
         };
-        let (answer, mut target) = link_stream::ends(stream, false);
+        let (source, mut target) = link_stream::ends(stream, false);
         let mut no_more = NoMore;
         let up = pass_and_stay(&mut no_more, &mut target, true);
-        answer.relay_to(pin!(up), client).await
+        source.relay_to(pin!(up), client).await
     }
 
     async fn remote_stream(
@@ -176,7 +176,7 @@ impl<P: Protocol> CallProxy<P> {
     ) -> Result<(), CallError> {
         let opened = beside(client, pin!(self.router.links.open(to.home, Lane::Call))).await?;
         let opened = opened.map_err(|error| self.router.of_link(to, error))?;
-        let (mut answer, mut target) = link_stream::ends(opened, false);
+        let (mut source, mut target) = link_stream::ends(opened, false);
         let left = request.left(Instant::now())?;
         let mut head = frames::open(InstanceId(to.instance.id), caller, request.head(), left);
         head.extend(to.route.map(frames::open_route));
@@ -184,9 +184,9 @@ impl<P: Protocol> CallProxy<P> {
             |_| CallError::unknown("the link to the instance's home node was lost while the call was being sent");
         target.say(head).await.map_err(lost)?;
         if to.route.is_some() {
-            Box::pin(ownership::wait(request, client, answer.admitted())).await?;
+            Box::pin(ownership::wait(request, client, source.admitted())).await?;
         }
-        answer.relay_to(pin!(pass_and_stay(request, &mut target, false)), client).await
+        source.relay_to(pin!(pass_and_stay(request, &mut target, false)), client).await
     }
 }
 
@@ -217,7 +217,7 @@ fn unreadable(reason: &str) -> CallError {
 }
 
 impl CallRouter {
-    /// What the failure of the link to an instance's home node says about a call.
+    /// Converts a failure of the link to an instance's home node into a call error.
     fn of_link(&self, to: RemoteTarget<'_>, error: LinkError) -> CallError {
         let home = || format!("{}'s home node {}", to.instance.address, self.view.borrow().name_of(to.home));
         match error {

@@ -14,7 +14,7 @@ use super::verdict::ResponseProgress;
 
 /// How long a response is held for its status or its end. After that it goes to the client, and is not retried.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of body parts in a held response. Their size is limited to `KEPT_BYTES_MAX`.
+/// Maximum number of body parts in a held response. Their size is limited to `REPLAY_BYTES_MAX`.
 const HELD_PARTS_MAX: usize = 256;
 
 /// A response, or its beginning, that the client has not received.
@@ -171,7 +171,7 @@ impl<P: Protocol, C: CallClient<P>> CallClient<P> for ResponseGate<'_, P, C> {
         self.client.interim(head)
     }
 
-    /// Pools ask this to learn whether the instance has responded, so a held response counts.
+    /// Pools use this to learn whether the instance has responded, so a held response counts.
     fn is_answered(&self) -> bool {
         self.held.is_some() || self.client.is_answered()
     }

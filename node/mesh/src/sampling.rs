@@ -23,7 +23,7 @@ const FAILURES_EVERY: Duration = Duration::from_millis(50);
 
 /// Lets one event pass per interval.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct Turns/*=>IntervalSampler*/ {
     next_us: AtomicU64,
 }
 
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_passes_in_a_while() {
+    fn passes_one_event_per_interval() {
         let turns = Turns::default();
         let passed: Vec<u64> = (0..100).filter(|now| turns.take(*now, Duration::from_micros(30))).collect();
         assert_eq!(passed, [0, 30, 60, 90]);

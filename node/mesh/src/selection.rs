@@ -12,7 +12,7 @@ use super::protocol::Head;
 /// The instance for an attempt.
 #[derive(Clone, Copy)]
 pub(super) struct Choice {
-    /// The index in `Rotation::members`.
+    /// The index in `BalancerPool::members`.
     pub(super) index: usize,
     /// Whether the instance is ejected, and the attempt decides on its readmission.
     pub(super) is_probe: bool,
@@ -23,7 +23,7 @@ pub(super) struct Choice {
 pub(super) enum Alternatives {
     /// The call has tried every instance.
     None,
-    /// Those that it has not tried are ejected or unreachable.
+    /// The instances that it has not tried are ejected or unreachable.
     Impaired,
     Available,
 }
@@ -38,7 +38,7 @@ enum Requirement {
     Untried,
 }
 
-/// One call's view of a rotation.
+/// One call's view of a load-balancing pool.
 pub(super) struct Selection<'a, H> {
     pub(super) rotation: &'a Rotation,
     pub(super) call: &'a CallSpec<'a>,
@@ -77,11 +77,11 @@ impl<'a, H: Head> Selection<'a, H> {
             let is_open = |member: &Member| {
                 self.meets(member, requirement, key.unwrap_or(roll)) || (may_probe && member.seen.is_probe_due(now_us))
             };
-            let look = |position: usize| {
+            let candidate_at = |position: usize| {
                 let member = &rotation.members[pool.index(position)];
                 member.seen.candidate(is_open(member), member.instance.weight, member.hash, now_us)
             };
-            chosen = route::choose(balance, key, pool.len(), look, self.turn + 1, roll).map(|it| pool.index(it));
+            chosen = route::choose(balance, key, pool.len(), candidate_at, self.turn + 1, roll).map(|it| pool.index(it));
             if chosen.is_none_or(|index| is_open(&rotation.members[index])) {
                 break;
             }
@@ -147,7 +147,7 @@ impl EligibleMembers<'_> {
         }
     }
 
-    /// Returns the index in `Rotation::members`.
+    /// Returns the index in `BalancerPool::members`.
     fn index(self, position: usize) -> usize {
         match self {
             EligibleMembers::All(_) => position,

@@ -20,10 +20,10 @@ use super::upload::{TrackedBody, UploadProgress};
 use super::{CallError, CallSpec, CallerStats, CallsConfig, ServiceLabel};
 use line::{Line, Word, serve};
 
-/// A node with instances at home on these ports.
+/// Starts a node that is the home of instances on these ports.
 async fn world(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<Line>) {
     let net = MemoryNet::new();
-    // What cannot be reached is left out for as long as the test takes.
+    // An unreachable instance stays excluded for the whole test.
     let config = CallsConfig { instance_backoff: Duration::from_secs(3_600), ..CallsConfig::default() };
     let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
     let records: Vec<_> = ports.iter().map(|port| record((*port).into(), node.id(), *port)).collect();
@@ -56,12 +56,12 @@ async fn call(
 fn code(answer: Result<String, CallError>) -> ErrorCode {
     match answer {
         Err(CallError::Failed(failed)) => failed.error.code(),
-        other => panic!("Weft's own failure, not {other:?}"),
+        other => panic!("expected a proxy failure, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn calls_go_round_and_past_instances_that_do_not_answer() {
+async fn round_robin_skips_unreachable_instances() {
     let (net, node) = world(&[1, 2, 3]).await;
     let one = serve(&net, 1);
     let two = serve(&net, 2);
@@ -73,11 +73,11 @@ async fn calls_go_round_and_past_instances_that_do_not_answer() {
     let label = ServiceLabel { namespace: "default".into(), service: "echo".into() };
     assert_eq!(node.calls.metrics().retries.get_or_create(&label).get(), 1);
     let called = CallerStats { caller: "shop.Orders".into(), service: "echo".into(), made: 30 };
-    assert_eq!(node.calls.callers(""), [called], "a call that is made again counts once");
+    assert_eq!(node.calls.callers(""), [called], "a retried call counts once");
 }
 
 #[tokio::test]
-async fn what_may_have_run_is_made_again_only_if_it_may() {
+async fn retries_unknown_outcome_only_if_idempotent() {
     let (net, node) = world(&[1, 2]).await;
     let one = serve(&net, 1);
     let two = serve(&net, 2);
@@ -88,7 +88,7 @@ async fn what_may_have_run_is_made_again_only_if_it_may() {
 }
 
 #[tokio::test]
-async fn a_few_calls_are_noted_with_where_they_went_and_why() {
+async fn samples_calls_with_target_and_reason() {
     let (net, node) = world(&[1, 2]).await;
     let _one = serve(&net, 1);
     let _two = serve(&net, 2);
@@ -96,8 +96,8 @@ async fn a_few_calls_are_noted_with_where_they_went_and_why() {
         call(&node, "Echo", false, "x").await.expect("answered");
     }
     assert_eq!(code(call(&node, "Vanish", true, "x").await), ErrorCode::OutcomeUnknown);
-    let asked = AskDecisions { namespace: "default".into(), service: "echo".into(), ..AskDecisions::default() };
-    let noted = node.calls.router.decisions.here(&asked, node.id());
+    let query = AskDecisions { namespace: "default".into(), service: "echo".into(), ..AskDecisions::default() };
+    let noted = node.calls.router.decisions.here(&query, node.id());
     assert!((2..50).contains(&noted.len()), "{noted:?}");
     let sent = &noted[0];
     let failed = &noted[noted.len() - 1];
@@ -110,10 +110,10 @@ async fn a_few_calls_are_noted_with_where_they_went_and_why() {
 }
 
 #[tokio::test]
-async fn calls_go_one_hop() {
+async fn forwards_calls_to_home_node() {
     let (net, near, _far) = pair::<Line>(2).await;
     let called = serve(&net, 80);
-    // In one frame, and on a stream of its own.
+    // A small call is a single frame, and a large one has its own stream.
     for body in ["x".to_owned(), "x".repeat(300_000)] {
         assert_eq!(call(&near, "Echo", false, body.clone()).await, Ok(format!("80 {body}")));
     }
@@ -123,7 +123,7 @@ async fn calls_go_one_hop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_does_not_answer_for_the_time_that_a_request_took() {
+async fn upload_time_does_not_count_against_instance() {
     let upload = UploadProgress::new(Instant::now());
     let head = Word("Echo".into());
     let source = TrackedBody { source: Body(Some(Bytes::from_static(b"late"))), upload: &upload };

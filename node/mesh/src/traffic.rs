@@ -45,7 +45,7 @@ impl TrafficMetrics {
 }
 
 impl<'a> CallSpec<'a> {
-    /// Returns what method patterns match. `path` is the request's path, which only counts for HTTP.
+    /// Returns the target that method patterns match against. `path` is the request's path, which only counts for HTTP.
     pub(super) fn target(&self, path: &'a str) -> CallTarget<'a> {
         let path = if self.service.starts_with(names::HTTP) { path } else { "" };
         CallTarget { service: self.service, method: self.method, path }

@@ -9,7 +9,7 @@ use super::body::{BodyPart, BodySource};
 use super::failure::CallError;
 use super::protocol::Protocol;
 
-/// How far a request's body has come.
+/// The upload progress of a request's body.
 pub(super) struct UploadProgress {
     began: Instant,
     /// When a part of the body was last forwarded, in microseconds after `began`.

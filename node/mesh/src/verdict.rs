@@ -14,7 +14,7 @@ const RESET_CANCEL: u32 = 8;
 /// the last tenth of its time, has run into its deadline.
 const DEADLINE_MARGIN_MIN: Duration = Duration::from_millis(2);
 
-/// What an attempt has received so far.
+/// The progress of an attempt's response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ResponseProgress {
     /// When the response headers arrived.

@@ -44,7 +44,7 @@ where
             let Some(frame) = self.body.frame().await else { return Ok(BodyPart::End) };
             match frame.map_err(self.failure)?.into_data() {
                 Ok(data) if data.is_empty() => {}
-                // Bodies that are translated on the way do not know which part is their last.
+                // A body that is transcoded in transit does not know which part is its last.
                 Ok(data) => return Ok(BodyPart::Data(data, self.body.is_end_stream())),
                 Err(frame) => return Ok(frame.into_trailers().map_or(BodyPart::End, BodyPart::Trailers)),
             }
@@ -54,13 +54,14 @@ where
     fn release(&mut self, _: usize) {}
 }
 
-/// What the client of a call gets.
+/// A part of a response for the client.
 enum Piece {
     Head(Response<()>),
     Frame(Frame<Bytes>),
 }
 
-/// What a call has given and nobody has read. The call goes on only while it is read, in the same task: so nobody has to be woken.
+/// Holds the piece that the call has produced and the reader has not taken. The reader itself polls the call, so no
+/// waker is needed.
 type PieceSlot = Arc<Mutex<Option<Piece>>>;
 
 /// Runs the call `work` until its response headers arrive. Reading the returned body drives the call, and dropping it cancels
@@ -68,13 +69,13 @@ type PieceSlot = Arc<Mutex<Option<Piece>>>;
 ///
 /// # Errors
 /// Returns the error of `work` if it fails before the response begins.
-pub async fn answer<W>(work: impl FnOnce(HttpResponseSink) -> W) -> Result<Response<PendingResponse>, CallError>
+pub async fn answer/*=>start_response*/<W>(work: impl FnOnce(HttpResponseSink) -> W) -> Result<Response<PendingResponse>, CallError>
 where
     W: Future<Output = Result<(), CallError>> + Send + 'static,
 {
-    let place = PieceSlot::default();
-    let work = Box::pin(work(HttpResponseSink { place: place.clone(), answered: false, interim: None }));
-    let mut answering = PendingResponse { work: Some(work), place, failure: None, has_yielded: false };
+    let slot = PieceSlot::default();
+    let work = Box::pin(work(HttpResponseSink { place: slot.clone(), answered: false, interim: None }));
+    let mut answering = PendingResponse { work: Some(work), place: slot, failure: None, has_yielded: false };
     match poll_fn(|cx| answering.poll_piece(cx)).await {
         Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
         _ => Err(answering.failure.take().unwrap_or(CallError::Gone)),
@@ -83,7 +84,7 @@ where
 
 /// A sink that passes a response to its reader with backpressure.
 pub struct HttpResponseSink {
-    place: PieceSlot,
+    place/*=>slot*/: PieceSlot,
     answered: bool,
     interim: Option<InterimResponses>,
 }
@@ -94,15 +95,15 @@ impl HttpResponseSink {
         self.interim = Some(queue);
     }
 
-    /// Waits until what was given before has been read.
-    async fn give(&self, piece: Piece) -> Result<(), CallError> {
+    /// Puts a piece into the slot, waiting until the previous one has been read.
+    async fn give/*=>send*/(&self, piece: Piece) -> Result<(), CallError> {
         let mut piece = Some(piece);
         poll_fn(|_| {
-            let mut place = self.place.lock();
-            if place.is_some() {
+            let mut slot = self.place.lock();
+            if slot.is_some() {
                 return Poll::Pending;
             }
-            *place = piece.take();
+            *slot = piece.take();
             Poll::Ready(Ok(()))
         })
         .await
@@ -120,7 +121,7 @@ impl<P: Protocol<Trailers = HeaderMap>> BodySink<P> for HttpResponseSink {
     }
 
     async fn due(&mut self) -> Result<(), CallError> {
-        // The call is dropped with its answer.
+        // The call is dropped together with its response, so there is no disconnect to detect.
         pending().await
     }
 }
@@ -149,9 +150,9 @@ impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> f
 /// A response body that drives its call while it is polled.
 pub struct PendingResponse {
     work: Option<BoxFuture<'static, Result<(), CallError>>>,
-    place: PieceSlot,
+    place/*=>slot*/: PieceSlot,
     failure: Option<CallError>,
-    /// Its reader has had a turn to write what came before the failure.
+    /// Whether the reader has had a chance to write the data that preceded the failure.
     has_yielded: bool,
 }
 
@@ -178,13 +179,13 @@ impl Body for PendingResponse {
         Poll::Ready(match ready!(self.poll_piece(cx)) {
             Some(Piece::Frame(frame)) => Some(Ok(frame)),
             Some(Piece::Head(_)) => None,
-            // hyper drops what it has not written when a body fails.
+            // Yield once, because hyper discards unwritten data when a body fails.
             None if self.failure.is_some() && !self.has_yielded => {
                 self.has_yielded = true;
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            // What has come must not look whole.
+            // End with an error, so that a truncated response does not look complete.
             None => self.failure.take().map(|_| Err("the response was cut short")),
         })
     }

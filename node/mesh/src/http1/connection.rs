@@ -28,10 +28,10 @@ use super::pool::Http1Pool;
 use super::request_body::Sent;
 use crate::idle::Age;
 
-/// A connection that is up.
+/// An established connection.
 pub(super) struct Connection {
     requests: SendRequest<Sent>,
-    /// hyper's side of it, until it ends.
+    /// hyper's connection future. `None` once the connection has ended.
     driver: Option<BoxFuture<'static, hyper::Result<()>>>,
     rewriter: RequestLineRewriter,
     age: Age,
@@ -40,10 +40,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Speaks HTTP/1.1 over `wire`; `head_bytes_max`: of an answer's head.
+    /// Starts HTTP/1.1 on `wire`. `head_bytes_max` limits the size of response headers.
     ///
     /// # Errors
-    /// hyper's own.
+    /// hyper's handshake error.
     pub(super) async fn new(
         wire: OpenConnection<GaugeGuard>,
         head_bytes_max: usize,
@@ -68,7 +68,7 @@ impl Connection {
         self.age.is_over(now, self.idle_timeout)
     }
 
-    /// Whether it can take another request: the instance has neither closed it nor said anything that nobody asked for.
+    /// Whether the connection can take another request: the instance has neither closed it nor sent unsolicited data.
     pub(super) fn is_quiet(&mut self) -> bool {
         self.poll(&mut Context::from_waker(Waker::noop()));
         self.requests.is_ready() && self.rewriter.is_between_requests()
@@ -76,7 +76,7 @@ impl Connection {
 
     fn poll(&mut self, cx: &mut Context<'_>) {
         if self.driver.as_mut().is_some_and(|driver| driver.as_mut().poll(cx).is_ready()) {
-            // What went wrong is told to its request.
+            // hyper reports any error to the request.
             self.driver = None;
         }
     }
@@ -88,11 +88,13 @@ impl AsRef<Age> for Connection {
     }
 }
 
-/// A request's connection. Dropped, it is there for the next one if all of the answer has come, and closed otherwise.
+/// A connection in use by one request. On drop, it returns to the pool if the response is complete, and is closed
+/// otherwise.
 pub(super) struct Lease {
     connection: Option<Connection>,
     pool: Arc<Http1Pool>,
-    /// Something may come behind the answer that would be taken for the next one: the connection is closed then.
+    /// Whether the connection must be closed after this response, because trailing bytes could be mistaken for the next
+    /// one.
     is_last: bool,
 }
 
@@ -101,24 +103,24 @@ impl Lease {
         Lease { connection: Some(connection), pool, is_last: false }
     }
 
-    /// Sends a request and waits for the head of its answer.
+    /// Sends a request and waits for its response headers.
     ///
     /// # Errors
-    /// hyper's own: canceled if not a byte was sent.
-    pub(super) async fn ask(&mut self, request: Request<Sent>) -> hyper::Result<Response<Incoming>> {
-        let connection = self.connection.as_mut().expect("it is taken when this drops");
+    /// hyper's error, which is `is_canceled` if no byte was sent.
+    pub(super) async fn ask/*=>send_request*/(&mut self, request: Request<Sent>) -> hyper::Result<Response<Incoming>> {
+        let connection = self.connection.as_mut().expect("the connection is present until drop");
         self.is_last = request.headers().get(CONNECTION).is_some_and(|word| word == "close");
         connection.rewriter.prepare(&request);
-        let asked = connection.requests.send_request(request);
-        let answer = self.drive(asked).await?;
-        self.is_last |= answer.body().is_end_stream() && announces_body(answer.headers());
+        let pending = connection.requests.send_request(request);
+        let response = self.drive(pending).await?;
+        self.is_last |= response.body().is_end_stream() && announces_body(response.headers());
         if let Some(connection) = &mut self.connection {
-            connection.idle_timeout = keep_alive::idle_timeout(answer.headers());
+            connection.idle_timeout = keep_alive::idle_timeout(response.headers());
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Waits for `work`, which needs the connection to go on.
+    /// Drives the connection until `work` completes.
     pub(super) async fn drive<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|cx| {
@@ -138,7 +140,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let Some(mut connection) = self.connection.take().filter(|_| !self.is_last) else { return };
-        // After an answer without a body nobody has let hyper see that it is over.
+        // After a response without a body, hyper has not been polled since it ended. `is_quiet` does that.
         if connection.is_quiet() {
             connection.age.rest(Instant::now());
             self.pool.keep(connection);
@@ -146,13 +148,14 @@ impl Drop for Lease {
     }
 }
 
-/// Whether an answer's head speaks of a body. Some instances send it also where none may be: to HEAD, with a 204 or a 304.
+/// Whether response headers announce a body. Some instances then send one even where it is forbidden: for HEAD, 204 or
+/// 304.
 fn announces_body(headers: &HeaderMap) -> bool {
     headers.contains_key(TRANSFER_ENCODING) || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0")
 }
 
-/// An answer's body, and the connection that it comes on.
-pub(super) struct Answer {
+/// A response body, with the connection that it arrives on.
+pub(super) struct Answer/*=>ResponseBody*/ {
     pub(super) body: Incoming,
     pub(super) lease: Lease,
 }

@@ -22,38 +22,39 @@ use crate::failure::CallError;
 use crate::relay::{beside, relay};
 use crate::trusted::TrustedHeaders;
 
-/// How long the head of an answer waits for the beginning of a body whose length it gives.
+/// How long response headers are held back for the first part of a body of known length.
 const HEAD_WAIT: Duration = Duration::from_millis(500);
-/// The same where it gives none: a stream may have nothing to say for long.
+/// The same wait for a body of unknown length. It is short, because a stream may stay silent for a long time.
 const STREAM_HEAD_WAIT: Duration = Duration::from_millis(20);
 
-/// Brings a request to the instance, and its answer to `client`. An instance that fails it is checked at once.
-pub(super) async fn carry(
+/// Sends a request to the instance and its response to `client`. A failure triggers an immediate health check.
+pub(super) async fn carry/*=>send*/(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let carried = match upgrade::is_asked(request.head()) {
-        // They stay for long, and are as many as their clients' connections. A box of its own takes no room in other calls.
+    let result = match upgrade::is_asked(request.head()) {
+        // Upgrades are long-lived and limited only by their clients' connections. Boxed, so that other calls' futures
+        // stay small.
         true => Box::pin(upgrade::carry(pool, request, trusted, client)).await,
         false => ask(pool, request, trusted, client).await,
     };
-    if let Err(CallError::Failed(failed)) = &carried
+    if let Err(CallError::Failed(failed)) = &result
         && (failed.unreachable || !failed.not_sent)
     {
         pool.failed(&format!("{}: {}", pool.endpoint, failed.error.message));
     }
-    carried
+    result
 }
 
-async fn ask(
+async fn ask/*=>send_request*/(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let _place = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
+    let _permit = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
     let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
     frame(&mut head, request.is_empty());
     let interim = interim::subscribe(&mut head);
@@ -63,31 +64,32 @@ async fn ask(
     let begin = pin!(async {
         let mut lease = pool.lease().await?;
         let probe = pool.probe();
-        let answer = lease.ask(head.map(|()| body)).await;
-        let (head, body) = answer.map_err(|error| failure(&error))?.into_parts();
+        let reply = lease.ask(head.map(|()| body)).await;
+        let (head, body) = reply.map_err(|error| failure(&error))?.into_parts();
         probe.passed();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             return Err(CallError::unknown("the instance switched protocols without an upgrade request"));
         }
-        let mut answer = Response::new(());
-        (*answer.status_mut(), *answer.headers_mut()) = (head.status, head.headers);
+        let mut reply = Response::new(());
+        (*reply.status_mut(), *reply.headers_mut()) = (head.status, head.headers);
         let end = body.is_end_stream();
         let wait = if body.size_hint().exact().is_some() { HEAD_WAIT } else { STREAM_HEAD_WAIT };
         let mut body = Driven { first: None, rest: HttpBodySource::new(Answer { body, lease }, broken) };
-        // Many servers write the head by itself. Once that has gone out, a failure can neither be told nor tried again.
+        // Many servers write the headers separately. Once they are forwarded, a failure can no longer be reported or
+        // retried.
         if !end {
             body.first = timeout(wait, body.next()).await.ok().transpose()?;
         }
-        Ok((answer, body, end))
+        Ok((reply, body, end))
     });
     let mut upload = pin!(pass_and_stay(request, &mut parts, ended));
     let response = interim::forward_until(upload.as_mut(), begin, &interim, client).await?;
     relay(upload, pin!(ready(Ok(response))), client).await
 }
 
-/// An answer on its way to the client.
-struct Driven {
-    /// What has come before the head went out.
+/// A response body that is being relayed to the client.
+struct Driven/*=>RelayedBody*/ {
+    /// The part that arrived before the headers were forwarded.
     first: Option<BodyPart<Http1Pool>>,
     rest: HttpBodySource<Answer>,
 }
@@ -103,7 +105,7 @@ impl BodySource<Http1Pool> for Driven {
     fn release(&mut self, _: usize) {}
 
     async fn read_ahead(&mut self) -> CallError {
-        // The request may still be going out on the connection, which nobody else drives.
+        // The request may still be uploading, and nothing else drives the connection.
         self.rest.body().lease.drive(pending()).await
     }
 }
@@ -117,14 +119,14 @@ pub(super) fn to_instance(
 ) -> http::Request<()> {
     let mut request = http::Request::new(());
     *request.method_mut() = head.0.method().clone();
-    // The connection has been made: only the path is sent.
+    // The connection is already open, so send only the path and query.
     *request.uri_mut() = head.0.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
     *request.headers_mut() = head.0.headers().clone();
     trusted.write_http(request.headers_mut());
     if let Some(target) = head.0.extensions().get::<RawTarget>() {
         request.extensions_mut().insert(target.clone());
     }
-    // HTTP/1.1 has to have one, and an older client may have named none.
+    // HTTP/1.1 requires a `Host` header, which an HTTP/1.0 client may have omitted.
     if !request.headers().contains_key(HOST)
         && let Ok(host) = HeaderValue::from_str(&pool.endpoint.address)
     {
@@ -137,9 +139,9 @@ pub(super) fn to_instance(
     request
 }
 
-/// Says how the body ends, by what is known of it and not by what its client has said: the instance must not take the next request
-/// for a part of it, nor a part of it for the next request.
-pub(super) fn frame(request: &mut http::Request<()>, ended: bool) {
+/// Sets the framing headers from the actual body instead of trusting the client's. The instance must never mistake the
+/// next request for part of this body, or part of this body for the next request.
+pub(super) fn frame/*=>set_framing*/(request: &mut http::Request<()>, ended: bool) {
     let has_length = request.headers().contains_key(CONTENT_LENGTH);
     let has_body_mostly = [Method::POST, Method::PUT, Method::PATCH].contains(request.method());
     let headers = request.headers_mut();
@@ -149,17 +151,17 @@ pub(super) fn frame(request: &mut http::Request<()>, ended: bool) {
         }
         return;
     }
-    // hyper keeps to a length that is given, and would leave the body of a GET out without any.
+    // hyper enforces a given length. Without any framing header, it would omit the body of a GET.
     if !has_length {
         headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    // Many servers do not read the body of a GET: they would answer what its client has written there.
+    // Many servers do not read the body of a GET, and would parse it as the next request.
     if !has_body_mostly {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
 }
 
-/// What it means that there is no answer.
+/// Converts an error that occurred before the response headers.
 pub(super) fn failure(error: &hyper::Error) -> CallError {
     let reason = reason(error);
     match error.is_canceled() {
@@ -171,7 +173,7 @@ pub(super) fn failure(error: &hyper::Error) -> CallError {
     }
 }
 
-/// An answer that has begun does not come to its end.
+/// Converts an error that occurred during the response body.
 fn broken(error: hyper::Error) -> CallError {
     CallError::unknown(format!(
         "the connection to the instance failed before the response was complete: {}",
@@ -179,7 +181,7 @@ fn broken(error: hyper::Error) -> CallError {
     ))
 }
 
-/// What is at the bottom of an error.
+/// Returns the message of an error's root cause.
 pub(super) fn reason(error: &(dyn Error + 'static)) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {

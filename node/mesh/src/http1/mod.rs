@@ -37,9 +37,9 @@ const HTTP_EXTENSIONS_LEVEL: u32 = 3;
 
 /// The header with the client's timeout, such as `1500ms` or `5s`. The instance receives the remaining time.
 pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
-/// The namespace in which the service is looked up.
+/// The header with the namespace in which the service is looked up.
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
-/// Requests with the same key go to the same instance, where the service is balanced so.
+/// The header with the request's key. With keyed balancing, requests with the same key go to the same instance.
 const KEY: HeaderName = HeaderName::from_static("weft-key");
 
 /// The service that matches an HTTP request.
@@ -68,7 +68,7 @@ impl CallProxy<Http1Pool> {
         let view = self.router.view.borrow();
         let service = route::http_service(&view.registry, namespace, host, uri.path())?;
         let key = headers.get(KEY).map(|key| key.as_bytes());
-        let key = key.or_else(|| service.http_keys().find_map(|place| key_at(place, uri, headers)));
+        let key = key.or_else(|| service.http_keys().find_map(|source| key_at(source, uri, headers)));
         let record = service.record();
         Some(HttpRoute {
             namespace: record.namespace.clone(),
@@ -102,8 +102,8 @@ impl CallRouter {
     }
 }
 
-fn key_at<'a>(place: HttpKey<'_>, uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a [u8]> {
-    match place {
+fn key_at<'a>(source: HttpKey<'_>, uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+    match source {
         HttpKey::Header(name) => headers.get(name).map(|value| value.as_bytes()),
         HttpKey::Segment(number) => uri.path().split('/').nth(number).map(str::as_bytes),
     }

@@ -25,8 +25,8 @@ pub struct Http1Pool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,
     pub(super) shared: Arc<PoolContext>,
-    pub(super) room: ConcurrencyLimit,
-    /// Those without a request, the last one used at the end.
+    pub(super) room/*=>concurrency*/: ConcurrencyLimit,
+    /// The idle connections, most recently used last.
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -36,9 +36,9 @@ impl Protocol for Http1Pool {
     type Trailers = HeaderMap;
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
-        let room = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
+        let concurrency = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
         let endpoint = InstanceEndpoint::of(instance);
-        Arc::new(Http1Pool { id: InstanceId(instance.id), endpoint, shared, room, idle: Mutex::default() })
+        Arc::new(Http1Pool { id: InstanceId(instance.id), endpoint, shared, room: concurrency, idle: Mutex::default() })
     }
 
     fn fits(&self, instance: &InstanceRecord) -> bool {
@@ -61,25 +61,25 @@ impl Protocol for Http1Pool {
 }
 
 impl Http1Pool {
-    /// A connection without a request: one that is there, or a new one.
+    /// Returns an idle connection, or opens a new one.
     ///
     /// # Errors
-    /// `UNREACHABLE` if none can be opened. Not a byte was sent.
+    /// `UNREACHABLE` if none can be opened. Nothing has been sent then.
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
         let connection = match self.take_idle() {
             Some(connection) => connection,
-            // A box of its own, so that it takes no room in calls that find one.
+            // Boxed, so that it does not enlarge the future of calls that reuse a connection.
             None => Box::pin(self.open()).await.map_err(CallError::unreachable)?,
         };
         Ok(Lease::new(connection, self.clone()))
     }
 
-    /// The connection is there for the next request.
+    /// Returns a connection to the pool.
     pub(super) fn keep(&self, connection: Connection) {
         self.idle.lock().push(connection);
     }
 
-    /// Of a request that is sent now.
+    /// Starts the liveness probe for a request that is about to be sent.
     pub(super) fn probe(&self) -> Probe<'_, Connection> {
         Probe::new(&self.idle)
     }
@@ -116,7 +116,7 @@ impl Http1Pool {
         }
     }
 
-    /// The instance is in doubt: it is checked at once.
+    /// Reports a failure, which triggers an immediate health check of the instance.
     pub(super) fn failed(&self, reason: &str) {
         tracing::debug!(instance = %self.id, reason, "an instance cannot be reached");
         (self.shared.failed)(self.id, reason);

@@ -12,19 +12,19 @@ use super::pool::Http1Pool;
 use crate::body::{BodyPart, BodySink};
 use crate::failure::CallError;
 
-/// What hyper reads.
-pub(super) enum Sent {
-    /// All of it is here.
+/// The request body as hyper reads it.
+pub(super) enum Sent/*=>RequestBody*/ {
+    /// A complete body.
     Whole(std::vec::IntoIter<Bytes>),
-    /// Parts, as they come; true: the last one has been read.
+    /// A streamed body. The flag is true once the last part has been read.
     Parts(mpsc::Receiver<BodyPart<Http1Pool>>, bool),
 }
 
-/// Where parts go; none do if the body was whole.
-pub(super) struct Parts(Option<mpsc::Sender<BodyPart<Http1Pool>>>);
+/// The sending end of a streamed body. `None` if the body is complete or has ended.
+pub(super) struct Parts/*=>RequestBodySender*/(Option<mpsc::Sender<BodyPart<Http1Pool>>>);
 
-/// A body that is all here: `whole`, which may be nothing. Or one in two halves: parts go into one, and hyper takes them out of the
-/// other.
+/// Creates a request body: a complete and possibly empty one from `whole`, or else a streamed one that the sender
+/// feeds.
 pub(super) fn body(whole: Option<Vec<Bytes>>) -> (Parts, Sent) {
     match whole {
         Some(whole) => (Parts(None), Sent::Whole(whole.into_iter())),
@@ -73,7 +73,7 @@ impl Body for Sent {
             Some(BodyPart::Data(data, _)) => Some(Ok(Frame::data(data))),
             Some(BodyPart::Trailers(trailers)) => Some(Ok(Frame::trailers(trailers))),
             Some(BodyPart::End) => None,
-            // The instance must not take a part for the whole.
+            // Fail the body, so that the instance does not take a truncated one for complete.
             None => Some(Err("the call was cancelled")),
         })
     }

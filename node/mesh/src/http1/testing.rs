@@ -17,24 +17,23 @@ use tokio::io::AsyncWriteExt;
 
 use crate::testing::MemoryNet;
 
-/// The connections of an instance, and the requests that came on them.
+/// The number of connections that an instance has accepted, and the requests that it has received.
 #[derive(Clone, Default)]
 pub struct ReceivedRequests {
     pub connections: Arc<Mutex<usize>>,
     pub requests: Arc<Mutex<Vec<String>>>,
 }
 
-/// An instance at a port: it gives bodies back, also those of WebSockets. Requests of /vanish end their
-/// connection.
+/// Starts an instance on `port` that echoes bodies and WebSocket data. A request for `/vanish` closes its connection.
 pub fn serve(net: &MemoryNet, port: u16) -> ReceivedRequests {
-    let mut taken = net.take(port);
+    let mut accepted = net.take(port);
     let seen = ReceivedRequests::default();
-    let told = seen.clone();
+    let shared = seen.clone();
     tokio::spawn(async move {
-        while let Some(io) = taken.recv().await {
-            *told.connections.lock() += 1;
-            let told = told.clone();
-            let service = service_fn(move |request| answer(told.clone(), request));
+        while let Some(io) = accepted.recv().await {
+            *shared.connections.lock() += 1;
+            let shared = shared.clone();
+            let service = service_fn(move |request| answer(shared.clone(), request));
             let serving = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
             tokio::spawn(serving.with_upgrades());
         }
@@ -42,7 +41,7 @@ pub fn serve(net: &MemoryNet, port: u16) -> ReceivedRequests {
     seen
 }
 
-async fn answer(seen: ReceivedRequests, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
+async fn answer/*=>respond*/(seen: ReceivedRequests, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
     seen.requests.lock().push(format!("{} {}", request.method(), request.uri()));
     let status = if request.uri().path() == "/teapot" { StatusCode::IM_A_TEAPOT } else { StatusCode::OK };
     if request.uri().path() == "/vanish" {
@@ -50,15 +49,15 @@ async fn answer(seen: ReceivedRequests, mut request: Request<Incoming>) -> Resul
     }
     if let Some(protocol) = request.headers().get(UPGRADE).cloned() {
         tokio::spawn(echo(hyper::upgrade::on(&mut request)));
-        let mut answer = Response::new(Full::default());
-        *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        answer.headers_mut().insert(UPGRADE, protocol);
-        return Ok(answer);
+        let mut response = Response::new(Full::default());
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        response.headers_mut().insert(UPGRADE, protocol);
+        return Ok(response);
     }
     let body = request.into_body().collect().await.map_err(|_| "a broken body")?.to_bytes();
-    let mut answer = Response::new(Full::new(body));
-    *answer.status_mut() = status;
-    Ok(answer)
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
+    Ok(response)
 }
 
 async fn echo(connection: OnUpgrade) {

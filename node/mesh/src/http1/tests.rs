@@ -34,7 +34,7 @@ fn request(method: Method, path: &'static str) -> HttpRequest {
     HttpRequest(request.body(()).expect("a head"))
 }
 
-async fn ask(
+async fn ask/*=>send*/(
     node: &MeshTestNode<Http1Pool>,
     method: Method,
     path: &'static str,
@@ -61,26 +61,26 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn requests_go_to_instances_here_and_at_other_nodes() {
+async fn proxies_to_local_and_remote_instances() {
     for is_home in [true, false] {
         let (net, near, far) = pair::<Http1Pool>(2).await;
         let seen = serve(&net, 80);
         let node = if is_home { &far } else { &near };
         for body in ["".to_owned(), "x".to_owned(), "x".repeat(300_000)] {
-            let whole = ask(node, Method::POST, "/cart?x=1", &body).await.expect("an answer");
+            let whole = ask(node, Method::POST, "/cart?x=1", &body).await.expect("a response");
             assert_eq!((whole.head.status(), whole.data), (StatusCode::OK, Bytes::from(body)));
         }
         assert_eq!(
-            ask(node, Method::GET, "/teapot", "").await.expect("an answer").head.status(),
+            ask(node, Method::GET, "/teapot", "").await.expect("a response").head.status(),
             StatusCode::IM_A_TEAPOT
         );
         assert_eq!(*seen.requests.lock(), ["POST /cart?x=1", "POST /cart?x=1", "POST /cart?x=1", "GET /teapot"]);
-        assert_eq!(*seen.connections.lock(), 1, "one connection has all of them");
+        assert_eq!(*seen.connections.lock(), 1, "all requests reuse one connection");
     }
 }
 
 #[test]
-fn the_instance_is_told_how_a_body_ends_and_not_what_its_client_says() {
+fn framing_follows_body_not_client_headers() {
     for (method, length, ended, wanted) in [
         (Method::GET, None, true, (None, None, None)),
         (Method::GET, None, false, (None, Some("chunked"), Some("close"))),
@@ -100,12 +100,12 @@ fn the_instance_is_told_how_a_body_ends_and_not_what_its_client_says() {
 }
 
 #[tokio::test]
-async fn only_what_may_run_twice_is_sent_again() {
+async fn retries_only_idempotent_requests() {
     let (net, near, _far) = pair::<Http1Pool>(2).await;
     let seen = serve(&net, 80);
     let code = |ended: Result<BufferedResponse<Http1Pool>, CallError>| match ended {
         Err(CallError::Failed(failed)) => failed.error.code(),
-        _ => panic!("there is no answer"),
+        _ => panic!("expected a proxy failure"),
     };
     assert_eq!(code(ask(&near, Method::POST, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
     assert_eq!(seen.requests.lock().len(), 1);
@@ -114,60 +114,60 @@ async fn only_what_may_run_twice_is_sent_again() {
 }
 
 #[tokio::test]
-async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() {
+async fn failure_right_after_headers_counts_as_no_response() {
     for (is_home, method, wanted) in [
         (true, Method::PUT, Ok("ok")),
         (false, Method::PUT, Ok("ok")),
         (true, Method::POST, Err(ErrorCode::OutcomeUnknown)),
     ] {
         let (net, near, far) = pair::<Http1Pool>(2).await;
-        let mut taken = net.take(80);
+        let mut accepted = net.take(80);
         tokio::spawn(async move {
             for body in ["", "ok"] {
-                let Some(mut io) = taken.recv().await else { return };
-                let mut asked = Vec::new();
-                while !asked.ends_with(b"\r\n\r\nx") {
-                    asked.push(io.read_u8().await.expect("a request"));
+                let Some(mut io) = accepted.recv().await else { return };
+                let mut received = Vec::new();
+                while !received.ends_with(b"\r\n\r\nx") {
+                    received.push(io.read_u8().await.expect("a request"));
                 }
                 let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{body}");
-                io.write_all(answer.as_bytes()).await.expect("there is room");
+                io.write_all(answer.as_bytes()).await.expect("the pipe has capacity");
             }
         });
         let found = match ask(if is_home { &far } else { &near }, method.clone(), "/", "x").await {
             Ok(whole) => Ok(whole.data),
             Err(CallError::Failed(failed)) => Err(failed.error.code()),
-            Err(_) => panic!("the client is there"),
+            Err(_) => panic!("unexpected reset or cancellation"),
         };
         assert_eq!(found, wanted.map(Bytes::from), "{method}, at home: {is_home}");
     }
 }
 
 #[tokio::test]
-async fn a_connection_that_has_ended_takes_no_request() {
+async fn does_not_reuse_closed_connection() {
     let (net, _near, far) = pair::<Http1Pool>(2).await;
-    let mut taken = net.take(80);
+    let mut accepted = net.take(80);
     let connections = Arc::<AtomicUsize>::default();
     let counted = connections.clone();
     tokio::spawn(async move {
-        while let Some(mut io) = taken.recv().await {
+        while let Some(mut io) = accepted.recv().await {
             counted.fetch_add(1, Ordering::Relaxed);
-            let mut asked = Vec::new();
-            while !asked.ends_with(b"\r\n\r\nx") {
-                asked.push(io.read_u8().await.expect("a request"));
+            let mut received = Vec::new();
+            while !received.ends_with(b"\r\n\r\nx") {
+                received.push(io.read_u8().await.expect("a request"));
             }
-            // It does not say that it hangs up.
-            io.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await.expect("there is room");
+            // Close the connection without sending `Connection: close`.
+            io.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await.expect("the pipe has capacity");
         }
     });
     for _ in 0..3 {
-        let whole = ask(&far, Method::POST, "/", "x").await.expect("an answer");
+        let whole = ask(&far, Method::POST, "/", "x").await.expect("a response");
         assert_eq!(whole.data, "ok");
     }
     assert_eq!(connections.load(Ordering::Relaxed), 3);
 }
 
 #[tokio::test]
-async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
+async fn does_not_reuse_connection_with_possible_leftover_body() {
     for (method, body, answer, wanted) in [
         (Method::GET, "", "200 OK\r\ncontent-length: 0\r\n\r\n", 1),
         (Method::POST, "x", "200 OK\r\ncontent-length: 0\r\n\r\n", 1),
@@ -176,33 +176,33 @@ async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
         (Method::GET, "", "304 Not Modified\r\ncontent-length: 2\r\n\r\n", 2),
     ] {
         let (net, _near, far) = pair::<Http1Pool>(2).await;
-        let mut taken = net.take(80);
+        let mut accepted = net.take(80);
         let connections = Arc::<AtomicUsize>::default();
         let counted = connections.clone();
         tokio::spawn(async move {
-            while let Some(mut io) = taken.recv().await {
+            while let Some(mut io) = accepted.recv().await {
                 counted.fetch_add(1, Ordering::Relaxed);
                 tokio::spawn(async move {
-                    let mut asked = Vec::new();
+                    let mut received = Vec::new();
                     let end = format!("\r\n\r\n{body}");
                     while let Ok(byte) = io.read_u8().await {
-                        asked.push(byte);
-                        if asked.ends_with(end.as_bytes()) {
-                            asked.clear();
-                            io.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.expect("there is room");
+                        received.push(byte);
+                        if received.ends_with(end.as_bytes()) {
+                            received.clear();
+                            io.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.expect("the pipe has capacity");
                         }
                     }
                 });
             }
         });
         for _ in 0..2 {
-            ask(&far, method.clone(), "/", body).await.expect("an answer");
+            ask(&far, method.clone(), "/", body).await.expect("a response");
         }
         assert_eq!(connections.load(Ordering::Relaxed), wanted, "{method} {body:?}, {answer:?}");
     }
 }
 
-/// A node that is the home of an instance whose name leads to port 80.
+/// Starts a node that is the home of one instance, whose host name resolves to port 80.
 async fn home() -> (Arc<MemoryNet>, MeshTestNode<Http1Pool>) {
     let net = MemoryNet::new();
     net.name("shop.example:1", &[80]);
@@ -222,26 +222,26 @@ async fn connections_that_have_gone_silent_cost_one_request() {
     assert_eq!(*seen.connections.lock(), 3);
     relay.send_replace(());
     assert!(post().await.is_err());
-    assert_eq!(post().await.expect("in time").expect("an answer").data, "x");
+    assert_eq!(post().await.expect("in time").expect("a response").data, "x");
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_follow_the_name_of_their_instance() {
+async fn requests_follow_dns_changes() {
     let (net, node) = home().await;
     let [old, new] = [80, 81].map(|port| serve(&net, port));
     // Two requests per second keep the connection in use.
     let requests = 2 * CallsConfig::default().resolve_interval.as_secs() as usize;
     for _ in 0..requests + 2 {
-        ask(&node, Method::GET, "/", "").await.expect("an answer");
+        ask(&node, Method::GET, "/", "").await.expect("a response");
         net.name("shop.example:1", &[81]);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     assert_eq!((old.requests.lock().len(), new.requests.lock().len()), (requests, 2));
 }
 
-/// Other nodes may be older or newer: they read these bytes.
+/// The encoding must not change, because nodes of other versions read it.
 #[test]
-fn heads_stay_as_they_are() {
+fn request_encoding_is_stable() {
     let head = request(Method::PUT, "/cart?x=1");
     let bytes = whole_call(InstanceId(300), &Caller::anonymous(), &head, None, 1, [].iter()).concat();
     assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), GOLDEN);

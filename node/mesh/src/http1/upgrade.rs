@@ -27,16 +27,16 @@ use crate::failure::CallError;
 use crate::relay::relay;
 use crate::trusted::TrustedHeaders;
 
-/// Bytes that are read at once.
+/// Size of the read buffer for an upgraded connection.
 const READ_BYTES: usize = 16 << 10;
 
-/// Whether a request asks for that.
-pub(super) fn is_asked(head: &HttpRequest) -> bool {
+/// Whether a request is an upgrade request.
+pub(super) fn is_asked/*=>is_requested*/(head: &HttpRequest) -> bool {
     head.0.headers().contains_key(UPGRADE)
 }
 
-/// Brings such a request to the instance, and what it says to `client`.
-pub(super) async fn carry(
+/// Sends an upgrade request to the instance, and relays its response and the upgraded connection to `client`.
+pub(super) async fn carry/*=>send*/(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
@@ -44,28 +44,28 @@ pub(super) async fn carry(
 ) -> Result<(), CallError> {
     let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
     frame(&mut head, true);
-    let (agreed, opened) = oneshot::channel();
+    let (upgraded, opened) = oneshot::channel();
     let begin = async {
         let mut lease = pool.lease().await?;
-        let asked = lease.ask(head.map(|()| request_body::body(Some(Vec::new())).1)).await;
-        let mut response = asked.map_err(|error| failure(&error))?;
-        let mut answer = Response::new(());
-        (*answer.status_mut(), *answer.headers_mut()) = (response.status(), response.headers().clone());
+        let result = lease.ask(head.map(|()| request_body::body(Some(Vec::new())).1)).await;
+        let mut response = result.map_err(|error| failure(&error))?;
+        let mut reply = Response::new(());
+        (*reply.status_mut(), *reply.headers_mut()) = (response.status(), response.headers().clone());
         let body: UnsyncBoxBody<Bytes, String> = match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 let io = lease.drive(hyper::upgrade::on(&mut response)).await;
                 let io = io.map_err(|error| CallError::unknown(reason(&error)))?;
                 let (read, write) = tokio::io::split(TokioIo::new(io));
-                // The other end of it is in this call.
-                let _ = agreed.send(write);
+                // The receiver is part of this same call, so the send cannot fail.
+                let _ = upgraded.send(write);
                 let read = ReaderStream::with_capacity(read, READ_BYTES);
                 let frames = read.map(|data| data.map(Frame::data).map_err(|error| error.to_string()));
                 StreamBody::new(frames).boxed_unsync()
             }
-            // It does not want to: this is an answer as all others.
+            // The instance declined the upgrade, so relay an ordinary response.
             _ => Answer { body: response.into_body(), lease }.map_err(|error| reason(&error)).boxed_unsync(),
         };
-        Ok((answer, HttpBodySource::new(body, CallError::unknown), false))
+        Ok((reply, HttpBodySource::new(body, CallError::unknown), false))
     };
     let up = async {
         let mut out = match opened.await {
@@ -77,8 +77,8 @@ pub(super) async fn carry(
     relay(pin!(up), pin!(begin), client).await
 }
 
-/// What goes to the instance.
-struct Out(WriteHalf<TokioIo<Upgraded>>);
+/// The direction of an upgraded connection that goes to the instance.
+struct Out/*=>UpgradedSink*/(WriteHalf<TokioIo<Upgraded>>);
 
 impl BodySink<Http1Pool> for Out {
     async fn put(&mut self, part: BodyPart<Http1Pool>) -> Result<(), CallError> {
@@ -93,7 +93,7 @@ impl BodySink<Http1Pool> for Out {
     }
 
     async fn due(&mut self) -> Result<(), CallError> {
-        // Its answer says when it has gone.
+        // A closed connection is detected on the response side.
         std::future::pending().await
     }
 }

@@ -16,11 +16,11 @@ use crate::failure::CallError;
 /// The body of an incoming HTTP/2 message.
 pub struct H2Source {
     stream: RecvStream,
-    /// What was read ahead.
+    /// Data buffered while the sink was blocked.
     ahead: Ahead,
-    /// Data has ended, trailers have not.
+    /// Whether the data has ended, so that only trailers can follow.
     trailers: bool,
-    /// What came after the data that was read ahead.
+    /// The error that followed the buffered data.
     broken: Option<CallError>,
     failure: fn(h2::Error) -> CallError,
 }
@@ -31,7 +31,7 @@ impl H2Source {
         H2Source { stream, ahead: Ahead::new(unread), trailers: false, broken: None, failure }
     }
 
-    /// Nothing follows.
+    /// Whether no data or trailers remain.
     pub(crate) fn is_ended(&self) -> bool {
         self.ahead.is_empty() && self.stream.is_end_stream()
     }
@@ -48,7 +48,7 @@ impl H2Source {
                 None => self.trailers = true,
             }
         }
-        // What follows is taken in its turn.
+        // `next` returns the trailers or the error after the buffered data.
         Poll::Pending
     }
 }
@@ -85,7 +85,7 @@ impl BodySource<Http2Pool> for H2Source {
     }
 
     fn release(&mut self, bytes: usize) {
-        // Refused only for bytes released before.
+        // This fails only if the bytes were already released.
         let _ = self.stream.flow_control().release_capacity(bytes);
     }
 
@@ -95,13 +95,13 @@ impl BodySource<Http2Pool> for H2Source {
 }
 
 impl From<BodySendError> for CallError {
-    /// Whatever the reason, nobody takes more.
+    /// Every send error means that the receiver accepts no more data.
     fn from(_: BodySendError) -> CallError {
         CallError::Gone
     }
 }
 
-/// An HTTP/2 message that goes out.
+/// The body of an outgoing HTTP/2 message.
 impl BodySink<Http2Pool> for SendBody {
     async fn put(&mut self, part: BodyPart<Http2Pool>) -> Result<(), CallError> {
         match part {

@@ -14,20 +14,20 @@ use weft_net::http2::{IoStats, MeteredIo, WriteBuffer};
 use crate::config::HEADER_BYTES_MOST;
 use crate::{CallsConfig, PoolContext};
 
-/// The largest HTTP/2 frame taken from an instance.
+/// The largest HTTP/2 frame accepted from an instance.
 const FRAME_BYTES_MAX: u32 = 128 << 10;
 /// The largest window (RFC 9113 §6.9.1).
 const WINDOW_BYTES_MOST: u32 = u32::MAX >> 1;
-/// The largest header block taken from an instance, as it is sent.
+/// The largest header block accepted from an instance, in its compressed form.
 const BLOCK_BYTES_MAX: usize = 256 << 10;
 const BLOCK_RULE: &str = "received more than 256 KiB of headers; see calls.header_bytes_max";
-/// Where h2 cuts headers: of trailers it then passes on what came before, without a sign. One header of a block is not
-/// longer than Huffman's code makes of the whole block (5 bits of it are a byte), or than h2's table of 4 KiB. So what
-/// h2 leaves of headers that it cuts is more than the limit, and is found to be too large.
+/// The header list size at which h2 truncates. It truncates trailers silently, so the truncated list must still exceed
+/// `calls.header_bytes_max` and be rejected for that. This holds because one header is no longer than the whole block
+/// after Huffman decoding (at least 5 bits per byte), or than h2's 4 KiB table.
 const CUT_BYTES: u32 = 2 << 20;
 const _: () = assert!(BLOCK_BYTES_MAX * 8 / 5 + HEADER_BYTES_MOST as usize + (8 << 10) < CUT_BYTES as usize);
 
-/// A connection that is up.
+/// An established connection.
 pub(super) struct Opened {
     pub sender: SendRequest<Bytes>,
     /// The instance's address.
@@ -44,11 +44,11 @@ pub(super) struct Opened {
 /// Opens a connection within `calls.connect_timeout`.
 ///
 /// # Errors
-/// One sentence: what did not work.
+/// A one-sentence reason.
 pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
     let timeout = shared.config.connect_timeout;
-    let late = |_| Err(format!("no HTTP/2 connection within {timeout:?}"));
-    tokio::time::timeout(timeout, open_now(endpoint, shared)).await.unwrap_or_else(late)
+    let timed_out = |_| Err(format!("no HTTP/2 connection within {timeout:?}"));
+    tokio::time::timeout(timeout, open_now(endpoint, shared)).await.unwrap_or_else(timed_out)
 }
 
 async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
@@ -56,9 +56,9 @@ async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<O
     greet(io, remote, &shared.config).await.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}"))
 }
 
-/// The handshake, and a ping that must be answered: only what speaks HTTP/2 does. Its answer comes after the
-/// instance's settings, so its limit on streams is known from then on.
-async fn greet(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Result<Opened, String> {
+/// Performs the handshake and waits for a ping response, which only an HTTP/2 server sends. The response follows the
+/// instance's settings, so its stream limit is known afterwards.
+async fn greet/*=>handshake*/(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Result<Opened, String> {
     let io = MeteredIo::new(io).of_http2_server(BLOCK_BYTES_MAX, BLOCK_RULE);
     let stats = io.stats();
     let outbox = io.outbox();
@@ -66,25 +66,25 @@ async fn greet(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Res
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(stream_window)
-        // What waits is bounded per stream: this window must never be what stops one.
+        // Buffering is limited per stream, so the connection's window must never block a stream.
         .initial_connection_window_size(WINDOW_BYTES_MOST)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_header_list_size(CUT_BYTES)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .reset_stream_duration(RESET_STREAM_LINGER)
         .enable_push(false);
-    let said = |error: h2::Error| error.to_string();
-    let (sender, mut connection) = builder.handshake::<_, Bytes>(io).await.map_err(said)?;
+    let describe = |error: h2::Error| error.to_string();
+    let (sender, mut connection) = builder.handshake::<_, Bytes>(io).await.map_err(describe)?;
     let mut pings = connection.ping_pong().expect("it is taken once");
     {
         let mut running = std::pin::pin!(&mut connection);
         tokio::select! {
             biased;
             pong = pings.ping(h2::Ping::opaque()) => {
-                pong.map_err(said)?;
+                pong.map_err(describe)?;
             }
             ended = &mut running => {
-                ended.map_err(said)?;
+                ended.map_err(describe)?;
                 return Err("it closed the connection".into());
             }
         }
@@ -92,7 +92,7 @@ async fn greet(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Res
     Ok(Opened { sender, remote, connection, stats, stream_window, outbox })
 }
 
-/// Cancelled calls whose last frames may still be under way, per connection.
+/// Maximum number of reset streams per connection whose late frames are still tolerated.
 const RESET_STREAMS_MAX: usize = 1_024;
-/// How long they may be.
+/// How long late frames of a reset stream are tolerated.
 const RESET_STREAM_LINGER: Duration = Duration::from_secs(5);

@@ -21,13 +21,13 @@ use weft_host::{Stage, YieldOnce};
 use weft_net::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
 use weft_telemetry::GaugeGuard;
 
-/// With fewer calls a connection does at once what it is woken for.
+/// With fewer calls than this, the connection's task does not yield to batch their frames.
 const GATHERED_CALLS_MIN: usize = 4;
-/// Calls given up of which the instance is told at one time. Servers end a connection on which they find more of them at once
-/// that they had not looked at yet: those made of the h2 crate from 20 on.
+/// Maximum number of stream resets sent at once. Servers close a connection with too many resets of streams that they
+/// have not accepted yet, and those built on the h2 crate do so from 20.
 const RESETS_AT_ONCE: usize = 10;
 
-/// A connection as its calls and its pool see it.
+/// The handle to a connection that its calls and its pool share.
 pub(super) struct Connection {
     pub sender: SendRequest<Bytes>,
     pub stats: Arc<IoStats>,
@@ -38,10 +38,10 @@ pub(super) struct Connection {
     calls: AtomicUsize,
     closed: AtomicBool,
     idle_since: Mutex<Instant>,
-    /// Since when it is stalled.
+    /// Set while the connection is stalled.
     stalled: Mutex<Option<Stalled>>,
     stalled_metric: Gauge,
-    given_up: Arc<GivenUp>,
+    given_up/*=>pending_resets*/: Arc<GivenUp>,
 }
 
 struct Stalled {
@@ -49,9 +49,10 @@ struct Stalled {
     _counted: GaugeGuard,
 }
 
-/// Calls given up of which the instance has not been told. The connection's task keeps them, too: it ends last.
+/// Cancelled calls whose reset has not been sent yet. The connection's task also holds this, because it outlives the
+/// handle.
 #[derive(Default)]
-pub(super) struct GivenUp {
+pub(super) struct GivenUp/*=>PendingResets*/ {
     streams: Mutex<VecDeque<SendBody>>,
     task: AtomicWaker,
 }
@@ -61,13 +62,13 @@ impl GivenUp {
         self.streams.lock().is_empty()
     }
 
-    /// Resets the first of them and says how many.
-    fn tell_some(&self) -> usize {
+    /// Resets up to `RESETS_AT_ONCE` streams by dropping them, and returns how many.
+    fn tell_some/*=>reset_some*/(&self) -> usize {
         let mut streams = self.streams.lock();
         let some = streams.len().min(RESETS_AT_ONCE);
-        let told: Vec<SendBody> = streams.drain(..some).collect();
+        let reset: Vec<SendBody> = streams.drain(..some).collect();
         drop(streams);
-        told.len()
+        reset.len()
     }
 }
 
@@ -92,34 +93,34 @@ impl Connection {
         })
     }
 
-    /// Calls on it.
+    /// Returns the number of calls on the connection.
     pub(super) fn calls(&self) -> usize {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// Whether the instance takes one more call on it now.
-    pub(super) fn has_room(&self) -> bool {
+    /// Whether the connection can take another call now.
+    pub(super) fn has_room/*=>has_capacity*/(&self) -> bool {
         self.calls() < self.stats.streams_max() as usize && !self.is_stalled()
     }
 
-    /// Whether the instance has not read what calls have sent: one more would soon be held up.
+    /// Whether the instance has stopped reading request data, so that another call would soon block.
     pub(crate) fn is_stalled(&self) -> bool {
         self.window.is_stalled()
     }
 
-    /// For how long it has been so; not at all if it is not.
+    /// Returns how long the connection has been stalled, or zero if it is not.
     pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
         self.stalled.lock().as_ref().map_or(Duration::ZERO, |stalled| now.saturating_duration_since(stalled.since))
     }
 
-    /// Ends the requests on it that the instance does not read. No new call goes over it; those that wait for their answer
-    /// stay.
+    /// Aborts the requests that the instance is not reading, and closes the connection to new calls. Calls that only
+    /// wait for their response continue.
     pub(crate) fn shed(&self) {
         self.close();
         self.window.shed();
     }
 
-    fn note_stall(&self) {
+    fn note_stall/*=>update_stall*/(&self) {
         let mut stalled = self.stalled.lock();
         if self.is_stalled() != stalled.is_some() {
             *stalled = match *stalled {
@@ -129,25 +130,25 @@ impl Connection {
         }
     }
 
-    /// One more call is on it.
+    /// Counts a new call.
     pub(super) fn enter(&self) {
         self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One call less is on it.
+    /// Counts the end of a call.
     pub(super) fn leave(&self) {
         if self.calls.fetch_sub(1, Ordering::Relaxed) == 1 {
             *self.idle_since() = Instant::now();
         }
     }
 
-    /// A call on it is given up: the instance is told in its turn, and then it has left.
-    pub(super) fn give_up(&self, stream: SendBody) {
+    /// Queues the reset of a cancelled call. The call counts against the connection until the reset is sent.
+    pub(super) fn give_up/*=>queue_reset*/(&self, stream: SendBody) {
         self.given_up.streams.lock().push_back(stream);
         self.given_up.task.wake();
     }
 
-    /// No new call goes over it.
+    /// Closes the connection to new calls.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }
@@ -156,7 +157,7 @@ impl Connection {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Whether it had no call for `timeout`.
+    /// Whether the connection has had no call for `timeout`.
     pub(super) fn is_idle(&self, now: Instant, timeout: Duration) -> bool {
         self.calls() == 0 && now.saturating_duration_since(*self.idle_since()) >= timeout
     }
@@ -166,8 +167,8 @@ impl Connection {
     }
 }
 
-/// Runs a connection until it ends. What its calls send and take at one time goes over it together, if there are several.
-/// `freed` is called when the instance takes calls on it again.
+/// Drives a connection until it ends, batching the frames of concurrent calls into shared writes. Calls `freed` when
+/// the connection regains capacity.
 pub(super) async fn run(
     mut running: h2::client::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     outbox: WriteBuffer,
@@ -177,53 +178,55 @@ pub(super) async fn run(
     freed: impl Fn(),
 ) -> Result<(), String> {
     let mut turn = YieldOnce::default();
-    let mut had_room = true;
+    let mut had_capacity = true;
     let mut effects = Vec::new();
     let upgraded = connection.upgrade().map(|it| (it.given_up.clone(), it.stats.clone(), it.window.clone()));
-    let Some((given_up, stats, window)) = upgraded else { return Ok(()) };
-    let mut look = std::pin::pin!(sleep_until(Instant::from_std(keepalive.next_deadline())));
+    let Some((resets, stats, window)) = upgraded else { return Ok(()) };
+    let mut timer = std::pin::pin!(sleep_until(Instant::from_std(keepalive.next_deadline())));
     let running = poll_fn(|cx| {
-        // Those who may still make calls over it keep it; it does not keep itself.
+        // The task holds only a weak handle, so the connection closes once the pool and all calls have dropped it.
         let busy = || connection.upgrade().is_some_and(|it| it.calls() >= GATHERED_CALLS_MIN);
         ready!(turn.poll(cx, busy()));
-        given_up.task.register(cx.waker());
+        resets.task.register(cx.waker());
         let handed = window.turn_begins();
         outbox.gather();
         let polled = running.poll_unpin(cx);
         outbox.send(cx);
         window.turn_ends(handed);
-        let room = connection.upgrade().is_some_and(|it| {
+        let has_capacity = connection.upgrade().is_some_and(|it| {
             it.note_stall();
             it.has_room()
         });
-        let had = std::mem::replace(&mut had_room, room);
-        if room && !had {
+        let had = std::mem::replace(&mut had_capacity, has_capacity);
+        if has_capacity && !had {
             freed();
         }
         if let Poll::Ready(ended) = polled {
             return Poll::Ready(ended.map_err(|error| error.to_string()));
         }
-        // These settings say nothing new, but the instance confirms them: then it has read the last resets, and gets more.
-        // After the reading, which is when a confirmation comes.
-        if !given_up.is_empty() && running.set_initial_window_size(stream_window).is_ok() {
-            let told = given_up.tell_some();
-            keepalive.handle(Instant::now().into_std(), Input::Reset(told), &mut effects);
+        // Send a SETTINGS frame that changes nothing. h2 allows it only once the previous one is acknowledged, which
+        // shows that the instance has read the previous resets. This runs after the poll above, which reads the
+        // acknowledgement.
+        if !resets.is_empty() && running.set_initial_window_size(stream_window).is_ok() {
+            let count = resets.tell_some();
+            keepalive.handle(Instant::now().into_std(), Input::Reset(count), &mut effects);
             if let Some(connection) = connection.upgrade() {
-                (0..told).for_each(|_| connection.leave());
+                (0..count).for_each(|_| connection.leave());
             }
             freed();
-            // They are sent in the next turn.
+            // The resets are written in the next poll.
             cx.waker().wake_by_ref();
         }
-        // What has come by now is read.
-        while look.as_mut().poll(cx).is_ready() {
+        // The keepalive check runs after the poll, so that it sees all bytes that have arrived.
+        while timer.as_mut().poll(cx).is_ready() {
             let seen = Input::Look { read_bytes: stats.read_bytes() };
             keepalive.handle(Instant::now().into_std(), seen, &mut effects);
-            look.as_mut().reset(Instant::from_std(keepalive.next_deadline()));
+            timer.as_mut().reset(Instant::from_std(keepalive.next_deadline()));
         }
         for effect in effects.drain(..) {
             match effect {
-                // Not by a PING: gRPC servers end a connection on which more than two of them come between data.
+                // Probe with SETTINGS instead of PING, because gRPC servers close a connection after more than two
+                // pings without data.
                 Effect::Ask if running.set_initial_window_size(stream_window).is_ok() => cx.waker().wake_by_ref(),
                 Effect::Ask => {}
                 Effect::Drain => connection.upgrade().iter().for_each(|it| it.close()),

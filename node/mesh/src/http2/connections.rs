@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use crate::{CallsConfig, MeshMetrics};
 
-/// For less than this a connection is stalled because its instance is busy.
+/// A shorter stall only means that the instance is busy.
 const STALLED_MIN: Duration = Duration::from_millis(100);
-/// Requests that were not read for so long may be ended for others.
+/// Requests that have been unread for this long may be aborted to free capacity for others.
 const SHED_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -34,13 +34,13 @@ impl Connections {
         self.0.push_back(connection);
     }
 
-    /// That with the fewest calls of those that take one more.
-    pub(super) fn least(&mut self) -> Option<Arc<Connection>> {
+    /// Returns the connection with the fewest calls among those with capacity.
+    pub(super) fn least/*=>least_loaded*/(&mut self) -> Option<Arc<Connection>> {
         self.0.retain(|connection| !connection.is_closed());
         self.0.iter().filter(|it| it.has_room()).min_by_key(|it| it.calls()).cloned()
     }
 
-    /// Whether there may be one more. With too many stalled ones, the one that has been so longest makes room.
+    /// Whether another connection may be opened. At the limit of stalled connections, sheds the one stalled longest.
     pub(super) fn may_grow(&mut self, config: &CallsConfig, metrics: &MeshMetrics) -> bool {
         if self.0.len() < config.connections_max {
             return true;
@@ -51,8 +51,8 @@ impl Connections {
             && (stalled < config.stalled_connections_max || self.shed_longest(now, metrics))
     }
 
-    /// Ends the requests that have waited longest for the instance to read them, and their connection with them. False if none
-    /// has waited for long.
+    /// Removes the connection that has been stalled longest, and aborts its unread requests. Returns false if none has
+    /// been stalled for `SHED_MIN`.
     pub(super) fn shed_longest(&mut self, now: Instant, metrics: &MeshMetrics) -> bool {
         let longest = (0..self.0.len()).max_by_key(|at| self.0[*at].stalled_for(now));
         let Some(at) = longest.filter(|at| self.0[*at].stalled_for(now) >= SHED_MIN) else { return false };
@@ -61,17 +61,17 @@ impl Connections {
         true
     }
 
-    /// Closes those that had no call for `timeout`.
+    /// Drops the connections that have had no call for `timeout`.
     pub(super) fn close_idle(&mut self, now: Instant, timeout: Duration) {
         self.0.retain(|connection| !connection.is_idle(now, timeout));
     }
 
-    /// No new call goes to an address that is not among these.
-    pub(super) fn keep_to(&mut self, addresses: &[SocketAddr]) {
+    /// Stops using the connections whose address is not in `addresses`.
+    pub(super) fn keep_to/*=>retain_addresses*/(&mut self, addresses: &[SocketAddr]) {
         self.0.retain(|connection| addresses.contains(&connection.remote));
     }
 
-    /// No new call goes over any of them.
+    /// Closes all connections to new calls.
     pub(super) fn close(&mut self) {
         self.0.drain(..).for_each(|connection| connection.close());
     }

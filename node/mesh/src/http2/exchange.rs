@@ -17,8 +17,8 @@ use crate::failure::CallError;
 use crate::relay::{beside, relay};
 use crate::trusted::TrustedHeaders;
 
-/// Brings a request to the instance, over whichever connection has a place.
-pub(super) async fn carry(
+/// Sends a call to the instance over any connection with capacity.
+pub(super) async fn carry/*=>send*/(
     pool: &Arc<Http2Pool>,
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
     trusted: TrustedHeaders<'_>,
@@ -39,8 +39,8 @@ pub(super) async fn carry(
     }
 }
 
-/// Sends the call over a connection and passes its answer on.
-async fn over(
+/// Sends the call over a leased connection and relays its response.
+async fn over/*=>send_over*/(
     lease: &mut Lease,
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
     trusted: TrustedHeaders<'_>,
@@ -54,7 +54,7 @@ async fn over(
     let unread = lease.unread().clone();
     let header_bytes_max = lease.header_bytes_max();
     let broken = lease.broken();
-    // Dropped with the lease: it knows when the instance may be told that the call is given up.
+    // The lease owns the stream, so that it can pace the reset if the call is cancelled.
     let window = lease.window();
     let target = lease.hold(if ended { SendBody::ended(stream) } else { SendBody::sharing(stream, window) });
     let begin = async {
@@ -62,8 +62,8 @@ async fn over(
         let head = Response::from_parts(head, ());
         let body = H2Source::new(body, &unread, failure::of_answer);
         let end = body.is_ended();
-        let answer = Answer::new(&head, body, end, header_bytes_max, broken)?;
-        Ok((head, answer, end))
+        let checked = Answer::new(&head, body, end, header_bytes_max, broken)?;
+        Ok((head, checked, end))
     };
     let relayed = relay(pin!(pass_and_stay(request, target, ended)), pin!(begin), client).await;
     if matches!(relayed, Ok(()) | Err(CallError::Reset(_))) {
@@ -72,7 +72,7 @@ async fn over(
     relayed
 }
 
-/// The connection has not taken the call: not a byte was sent.
+/// Converts an error from opening the stream, when no byte has been sent.
 fn not_taken(error: h2::Error) -> CallError {
     if error.is_io() || error.is_go_away() {
         return CallError::refused(

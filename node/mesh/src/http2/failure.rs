@@ -5,12 +5,12 @@ use weft_proto::v1::ErrorCode;
 
 use crate::failure::CallError;
 
-/// What it means that a client's stream broke: whatever the reason, the client is gone.
+/// Converts an error on a client's stream. Any such error means that the client is gone.
 pub(crate) fn of_client(_: h2::Error) -> CallError {
     CallError::Gone
 }
 
-/// What it means that a stream to an instance broke after the call was handed to HTTP/2.
+/// Converts an error on a stream to an instance, after the call was sent and before the response headers.
 pub(crate) fn of_instance(error: h2::Error) -> CallError {
     if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         // RFC 9113 §6.8 and §8.7: streams above the last one named by GOAWAY, and refused ones, were not processed.
@@ -19,13 +19,13 @@ pub(crate) fn of_instance(error: h2::Error) -> CallError {
     of_answer(error)
 }
 
-/// What it means that a stream to an instance broke behind the head of its answer: it has run, whatever is said of it.
-pub(crate) fn of_answer(error: h2::Error) -> CallError {
+/// Converts an error after the response headers. The call has run by then, whatever the error claims.
+pub(crate) fn of_answer/*=>of_response*/(error: h2::Error) -> CallError {
     if error.is_remote() && error.is_reset() {
         return CallError::Reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR).into());
     }
     if error.is_reset() && !error.is_library() {
-        // By `SendWindow::shed`.
+        // This node reset the stream in `SendWindow::shed`.
         return CallError::unknown(
             "call aborted: the instance is not reading the request, and other calls need the connection capacity \
              (calls.stalled_connections_max)",

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_prost_reads() {
+    fn prost_decodes_hand_encoded_frames() {
         let long = vec![b'x'; 300];
         let headers = headers_map(&[("a", b"1"), ("b-bin", &long), ("a", b"2")]);
         let caller = Caller::node("n1");
@@ -201,22 +201,22 @@ mod tests {
         assert_eq!(read(end()), call_frame::Frame::Trailers(CallTrailers::default()));
     }
 
-    /// Other nodes may be older or newer: they read these bytes.
+    /// The encoding must not change, because nodes of other versions read it.
     #[test]
-    fn frames_stay_as_they_are() {
+    fn frame_encoding_is_stable() {
         let headers = headers_map(&[("content-type", b"application/grpc"), ("a-bin", b"AAEC"), ("a-bin", b"")]);
         let trailers_map = headers_map(&[("grpc-status", b"0")]);
         let node = Caller::node("n1");
-        let nobody = Caller::anonymous();
+        let anonymous = Caller::anonymous();
         let call = request("http://shop.example/t.Echo/Unary?a=b", headers.clone());
         let bare = request("/t.Echo/Unary", HeaderMap::new());
         let body = [Bytes::from_static(b"he"), Bytes::from_static(b"llo")];
         let mut head = Response::new(());
         *head.headers_mut() = headers;
-        let CallError::Failed(failed) = CallError::homeless("gone") else { panic!("it is Weft's own") };
+        let CallError::Failed(failed) = CallError::homeless("gone") else { panic!("expected a proxy failure") };
         let frames = [
             whole_call(InstanceId(300), &node, &call, Some(Duration::from_millis(2)), 9, body.iter()),
-            whole_call(InstanceId(1), &nobody, &bare, None, 1, [].iter()),
+            whole_call(InstanceId(1), &anonymous, &bare, None, 1, [].iter()),
             open(InstanceId(300), &node, &call, Some(Duration::ZERO)),
             whole_answer(&head, &body, Some(&trailers_map)),
             whole_answer(&Response::new(()), &[], None::<&HeaderMap>),
@@ -237,14 +237,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_how_the_call_has_ended() {
+    fn reads_status_from_headers_or_trailers() {
         let answer = |status: u16, headers| {
             let mut answer = Response::new(());
             *answer.status_mut() = StatusCode::from_u16(status).expect("a status");
             *answer.headers_mut() = headers_map(headers);
             answer.response_status().map(ResponseStatus::label)
         };
-        assert_eq!(answer(200, &[]), None, "the trailers say it");
+        assert_eq!(answer(200, &[]), None, "the status is in the trailers");
         assert_eq!(answer(200, &[("grpc-status", b"5")]), Some("NOT_FOUND"));
         assert_eq!([answer(404, &[]), answer(503, &[])], [Some("HTTP_4XX"), Some("HTTP_5XX")]);
         let trailers =
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_http_is_refused() {
+    fn rejects_invalid_headers_statuses_and_paths() {
         let trailers_of = trailers_of::<HeaderMap>;
         assert!(trailers_of(vec![header("No Name", b"1")]).is_err());
         assert!(trailers_of(vec![header("a", b"1\n2")]).is_err());

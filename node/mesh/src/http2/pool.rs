@@ -30,8 +30,8 @@ use crate::failure::CallError;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
-/// A call that waits for room looks for it so often, whatever it is told.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A call that waits for capacity checks again at this interval, even without a notification.
+const LOOK_EVERY/*=>RECHECK_INTERVAL*/: Duration = Duration::from_millis(100);
 
 /// The HTTP/2 connections to one gRPC instance.
 pub struct Http2Pool {
@@ -39,30 +39,30 @@ pub struct Http2Pool {
     endpoint: InstanceEndpoint,
     shared: Arc<PoolContext>,
     state: Mutex<State>,
-    /// A call has ended, or a connection has come or gone.
+    /// Notified when a call ends, or a connection opens or closes.
     freed: Notify,
     waiting: AtomicUsize,
 }
 
 struct State {
     connections: Connections,
-    /// A connection is being opened; says how that ended.
+    /// Set while a connection is being opened. It receives the result.
     opening: Option<watch::Receiver<Option<Result<(), String>>>>,
-    /// The instance's name was last looked up then.
+    /// When the instance's host name was last resolved.
     looked_up: Instant,
 }
 
-/// A call's place on a connection.
+/// A call's slot on a connection.
 pub(super) struct Lease {
     pool: Arc<Http2Pool>,
     connection: Arc<Connection>,
     written: u64,
-    /// The stream of a call that is not over.
+    /// The call's stream, until the call completes.
     stream: Option<SendBody>,
 }
 
-/// What a look at the connections says.
-enum Look {
+/// The result of trying to get a slot.
+enum Look/*=>SlotAttempt*/ {
     Use(Arc<Connection>),
     Opening(watch::Receiver<Option<Result<(), String>>>),
     Full,
@@ -107,13 +107,13 @@ impl Protocol for Http2Pool {
 }
 
 impl Http2Pool {
-    /// A place on the connection with the fewest calls; opens one if there is none, or if all are busy.
+    /// Returns a slot on the connection with the fewest calls. Opens a connection if there is none or all are busy.
     ///
     /// # Errors
-    /// `UNREACHABLE` if none can be opened, `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`.
-    /// Not a byte was sent.
+    /// `UNREACHABLE` if none can be opened. `OVERLOADED` if too many calls are waiting, or after `calls.room_timeout`.
+    /// Nothing has been sent then.
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
-        // Most calls do not wait, and need no clock.
+        // The fast path needs no timer.
         if let Look::Use(connection) = self.look() {
             return Ok(Lease::new(self, connection));
         }
@@ -122,26 +122,26 @@ impl Http2Pool {
         tokio::time::timeout(timeout, self.room()).await.unwrap_or_else(|_| Err(self.no_room()))
     }
 
-    /// Waits for a place.
-    async fn room(self: &Arc<Self>) -> Result<Lease, CallError> {
+    /// Waits for a slot.
+    async fn room/*=>wait_for_slot*/(self: &Arc<Self>) -> Result<Lease, CallError> {
         loop {
-            // Made before the look, so that no connection is freed unheard in between.
+            // Subscribe before checking, so that no notification is missed in between.
             let freed = self.freed.notified();
             match self.look() {
                 Look::Use(connection) => return Ok(Lease::new(self, connection)),
                 Look::Opening(mut opening) => match opening.wait_for(Option::is_some).await.as_deref() {
                     Ok(Some(Err(reason))) => return Err(CallError::unreachable(reason.clone())),
                     Ok(_) => {}
-                    // Its task was cancelled.
+                    // The task that opens the connection was cancelled.
                     Err(_) => return Err(CallError::refused(ErrorCode::NotReady, "the node is stopping")),
                 },
-                // An instance that does not read frees nothing: it is looked at again in any case.
+                // An instance that has stopped reading causes no notification, so check again periodically.
                 Look::Full => drop(tokio::time::timeout(LOOK_EVERY, freed).await),
             }
         }
     }
 
-    fn look(self: &Arc<Self>) -> Look {
+    fn look/*=>try_acquire_slot*/(self: &Arc<Self>) -> Look {
         let config = &self.shared.config;
         let mut state = self.state();
         let least = state.connections.least();
@@ -149,13 +149,13 @@ impl Http2Pool {
         if busy
             && state.opening.is_none()
             && state.connections.may_grow(config, &self.shared.metrics)
-            && let Ok(place) = self.shared.places.clone().try_acquire_owned()
+            && let Ok(permit) = self.shared.places.clone().try_acquire_owned()
         {
-            state.opening = Some(self.open(place));
+            state.opening = Some(self.open(permit));
         }
         match (least, &state.opening) {
             (Some(least), _) => {
-                // Under the lock, so that two calls do not take one place.
+                // Count the call under the lock, so that two calls cannot take the same slot.
                 least.enter();
                 Look::Use(least)
             }
@@ -174,7 +174,7 @@ impl Http2Pool {
         Err(self.overloaded("calls.waiting_max", most, message))
     }
 
-    fn no_room(&self) -> CallError {
+    fn no_room/*=>capacity_timeout*/(&self) -> CallError {
         let config = &self.shared.config;
         let open = self.state().connections.len();
         let timeout = config.room_timeout;
@@ -200,16 +200,16 @@ impl Http2Pool {
         over(ErrorCode::Overloaded, limit, max as u64, message).into()
     }
 
-    /// Opens a connection in a task of its own: calls that wait for it may come and go.
-    fn open(self: &Arc<Self>, place: OwnedSemaphorePermit) -> watch::Receiver<Option<Result<(), String>>> {
+    /// Opens a connection on its own task, because the calls that wait for it can be cancelled.
+    fn open(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> watch::Receiver<Option<Result<(), String>>> {
         let (done, opening) = watch::channel(None);
         let pool = self.clone();
         self.shared.tasks.spawn("call connection", async move {
             let opened = connect::open(&pool.endpoint, &pool.shared).await;
             match opened {
-                Ok(opened) => pool.run(opened, place, done).await,
+                Ok(opened) => pool.run(opened, permit, done).await,
                 Err(reason) => {
-                    drop(place);
+                    drop(permit);
                     pool.shared.metrics.connect_failures.inc();
                     pool.state().opening = None;
                     let reason = format!("{}: {reason}", pool.endpoint);
@@ -223,11 +223,11 @@ impl Http2Pool {
         opening
     }
 
-    /// Serves a connection until it ends; so long it has its `place` among all.
+    /// Drives a connection until it ends, holding its `permit` under `calls.connections_total_max`.
     async fn run(
         self: Arc<Self>,
         opened: connect::Opened,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         done: watch::Sender<Option<Result<(), String>>>,
     ) {
         let metrics = self.shared.metrics.clone();
@@ -242,7 +242,7 @@ impl Http2Pool {
         }
         done.send_replace(Some(Ok(())));
         self.freed.notify_waiters();
-        // The pool may go while the connection's last calls end.
+        // The pool may be dropped while the connection's last calls finish.
         let pool = Arc::downgrade(&self);
         let id = self.id;
         let config = &self.shared.config;
@@ -261,7 +261,7 @@ impl Http2Pool {
         );
         drop(connection);
         let ended = ended.await;
-        drop(place);
+        drop(permit);
         closing.closed();
         match &ended {
             Ok(()) => tracing::debug!(instance = %id, "a connection to an instance ended"),
@@ -274,8 +274,8 @@ impl Http2Pool {
         }
     }
 
-    /// Closes connections that had no call for too long. When this node may have no more of them, those without a call go at
-    /// once, and one on which the instance does not read.
+    /// Closes idle connections. If the node is at `calls.connections_total_max`, closes all without a call immediately,
+    /// and sheds one stalled connection.
     fn close_idle(&self, now: Instant) {
         let mut state = self.state();
         let shared = &self.shared;
@@ -286,8 +286,8 @@ impl Http2Pool {
         state.connections.shed_longest(now, &shared.metrics);
     }
 
-    /// Looks the instance's name up again, if it is time: connections that lead elsewhere take no new calls.
-    fn follow_name(self: &Arc<Self>, now: Instant) {
+    /// Resolves the instance's host name again if that is due. Connections to outdated addresses get no new calls.
+    fn follow_name/*=>refresh_dns*/(self: &Arc<Self>, now: Instant) {
         {
             let mut state = self.state();
             let is_due = now.saturating_duration_since(state.looked_up) >= self.shared.config.resolve_interval;
@@ -331,7 +331,7 @@ impl Closing {
     }
 }
 
-/// Counted among those that wait.
+/// Counts a call as waiting until it is dropped.
 struct Waiting<'a> {
     pool: &'a Http2Pool,
     _queued: GaugeGuard<&'a Gauge>,
@@ -344,14 +344,14 @@ impl Drop for Waiting<'_> {
 }
 
 impl Lease {
-    /// A place that was taken with the look at the connections.
+    /// Wraps a slot that `try_acquire_slot` has already counted.
     fn new(pool: &Arc<Http2Pool>, connection: Arc<Connection>) -> Lease {
         let written = connection.stats.written_bytes();
         Lease { pool: pool.clone(), connection, written, stream: None }
     }
 
-    /// Refuses a request whose metadata is more than the instance takes: it might end the connection for that, with the
-    /// calls of all others.
+    /// Rejects a request whose metadata exceeds the instance's limit. The instance might otherwise close the
+    /// connection, failing all other calls on it.
     pub(super) fn check_headers(&self, request: &Request<()>) -> Result<(), CallError> {
         const LIMIT: &str = "SETTINGS_MAX_HEADER_LIST_SIZE";
         let bytes = sent_bytes(request);
@@ -364,52 +364,51 @@ impl Lease {
         Err(over(ErrorCode::TooLarge, LIMIT, max.into(), message).into())
     }
 
-    /// Keeps the call's stream until it `is_over`. If it never is, the call was given up.
+    /// Keeps the call's stream until `complete` is called. If the lease is dropped first, the stream is reset.
     pub(super) fn hold(&mut self, stream: SendBody) -> &mut SendBody {
         self.stream.insert(stream)
     }
 
-    /// The call has ended in order: there is nothing to tell the instance.
-    pub(super) fn is_over(&mut self) {
+    /// Records that the call has ended, so that no reset is needed.
+    pub(super) fn is_over/*=>complete*/(&mut self) {
         self.stream = None;
     }
 
-    /// The connection's sender, for one request.
+    /// Returns a sender for one request on the connection.
     pub(super) fn sender(&self) -> SendRequest<Bytes> {
         self.connection.sender.clone()
     }
 
-    /// What calls may hold of what nobody reads.
+    /// Returns the memory budget for unread call data.
     pub(super) fn unread(&self) -> &MemoryBudget {
         &self.pool.shared.unread
     }
 
-    /// Bytes that the head of an answer may have, and its trailers.
+    /// Returns the size limit for response headers, and separately for trailers.
     pub(super) fn header_bytes_max(&self) -> u64 {
         self.pool.shared.config.header_bytes_max.as_u64()
     }
 
-    /// Counts answers that broke behind a part of their body.
+    /// Returns the counter of responses that failed after part of their body.
     pub(super) fn broken(&self) -> Counter {
         self.pool.shared.metrics.broken.clone()
     }
 
-    /// What its calls may send together.
+    /// Returns the send window that the connection's calls share.
     pub(super) fn window(&self) -> Arc<SendWindow> {
         self.connection.window.clone()
     }
 
-    /// Where it leads.
     pub(super) fn endpoint(&self) -> &InstanceEndpoint {
         &self.pool.endpoint
     }
 
-    /// No new call goes over this connection.
+    /// Closes the connection to new calls.
     pub(super) fn close(&self) {
         self.connection.close();
     }
 
-    /// Whether not a byte was written to the connection since the lease was taken.
+    /// Whether no byte has been written to the connection since the lease was taken.
     pub(super) fn is_unwritten(&self) -> bool {
         self.connection.stats.written_bytes() == self.written
     }
@@ -420,7 +419,7 @@ impl Drop for Lease {
         if let Some(mut stream) = self.stream.take()
             && !stream.is_gone()
         {
-            // Its place is free when the instance has been told.
+            // The slot is freed once the reset has been sent.
             return self.connection.give_up(stream);
         }
         self.connection.leave();

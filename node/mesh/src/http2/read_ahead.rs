@@ -10,15 +10,16 @@ use weft_net::budget::{MemoryBudget, MemoryGrant};
 
 use crate::failure::CallError;
 
-/// Each call may hold so many bytes, whatever the others hold: those that are read never wait for the budget.
+/// Bytes that each call may buffer outside the budget, so that a call whose receiver keeps up never depends on the
+/// budget.
 const FREE_BYTES: usize = 64 << 10;
-/// Parts that are smaller are copied together, up to so many bytes.
+/// Smaller parts are merged into one buffer of up to this size.
 const JOINED_BYTES_MAX: usize = 8 << 10;
 
-/// Parts of a body that wait.
-pub(super) struct Ahead {
+/// The buffered parts of a body.
+pub(super) struct Ahead/*=>ReadAheadBuffer*/ {
     parts: VecDeque<Bytes>,
-    /// What came last, if it was small: more may be added.
+    /// The most recent small parts, to which more can be appended.
     small: BytesMut,
     bytes: usize,
     grant: MemoryGrant,
@@ -33,7 +34,7 @@ impl Ahead {
         self.bytes == 0
     }
 
-    /// Keeps a part, behind those that are here. False if it would hold more than others have left in the budget.
+    /// Appends a part. Returns false if the budget cannot cover it.
     pub(super) fn push(&mut self, part: Bytes) -> bool {
         let bytes = self.bytes + part.len();
         if !self.grant.resize(bytes.saturating_sub(FREE_BYTES) as u64) {
@@ -50,8 +51,8 @@ impl Ahead {
         true
     }
 
-    /// Why a call ends that would hold more.
-    pub(super) fn refusal(&self) -> CallError {
+    /// Returns the error for a call whose buffer has exhausted the budget.
+    pub(super) fn refusal/*=>budget_error*/(&self) -> CallError {
         const LIMIT: &str = "calls.unread_bytes_max";
         let max = self.grant.budget().bytes_max().unsigned_abs();
         let message = format!(
@@ -60,14 +61,14 @@ impl Ahead {
         CallError::over(LIMIT, max, message)
     }
 
-    /// The part that came first.
+    /// Removes and returns the oldest part.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
         if self.parts.is_empty() {
             self.close_small();
         }
         let part = self.parts.pop_front()?;
         self.bytes -= part.len();
-        // Less than before: there is always room for it.
+        // Shrinking a grant cannot fail.
         self.grant.resize(self.bytes.saturating_sub(FREE_BYTES) as u64);
         Some(part)
     }
@@ -101,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn what_little_a_call_holds_needs_no_budget() {
+    fn small_buffers_need_no_budget() {
         let budget = MemoryBudget::new(100 << 10, Gauge::default());
         let mut greedy = Ahead::new(&budget);
         let mut modest = Ahead::new(&budget);
         let part = Bytes::from(vec![0; 32 << 10]);
         let pushed = (0..10).take_while(|_| greedy.push(part.clone())).count();
-        assert_eq!(pushed, 5, "64 KiB are free, 100 are there");
+        assert_eq!(pushed, 5, "64 KiB are free, and the budget has 100 KiB");
         assert!(modest.push(part.clone()) && modest.push(part.clone()) && !modest.push(part.clone()));
         drop(greedy);
         assert!(modest.push(part));

@@ -7,7 +7,7 @@ use http::{Method, Request, Uri};
 use weft_net::endpoint::InstanceEndpoint;
 use weft_net::http2::timeout;
 
-/// The head as an instance gets it: that of the client, with what is `left` of its deadline.
+/// Builds the request for an instance from the client's headers. `left` is the time until the deadline.
 pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: &InstanceEndpoint) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
@@ -19,7 +19,8 @@ pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: 
     request
 }
 
-/// The client's URI, with the scheme that the instance is really called by, and its address if the client named none.
+/// Returns the client's URI with the scheme that the instance uses, and with the instance's address if it has no
+/// authority.
 fn uri_for(uri: &Uri, endpoint: &InstanceEndpoint) -> Uri {
     let scheme = if endpoint.tls { Scheme::HTTPS } else { Scheme::HTTP };
     if uri.scheme() == Some(&scheme) {

@@ -21,33 +21,33 @@ use crate::body::{BodyPart, BodySource};
 use crate::failure::CallError;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-/// What the names of binary metadata end in.
+/// The name suffix of binary metadata.
 const BINARY: &str = "-bin";
-/// The greatest status that gRPC has.
+/// The highest gRPC status code.
 const STATUS_MAX: u8 = 16;
-/// Bytes of a wrong value that are shown.
+/// Maximum bytes of an invalid value to include in an error message.
 const SHOWN_BYTES_MAX: usize = 64;
 
-/// The body of an instance's answer. It ends as gRPC wants it: with trailers that hold a status.
-pub(super) struct Answer {
+/// The body of an instance's response, checked to end with a `grpc-status` in its trailers.
+pub(super) struct Answer/*=>CheckedResponse*/ {
     body: H2Source,
     header_bytes_max: u64,
-    /// It is gRPC: its end must say a status.
+    /// Whether the response is gRPC, and so must end with a status.
     wants_status: bool,
-    /// It has ended without one.
+    /// Whether the data has ended the stream without trailers.
     short: bool,
-    /// A part of the body has been passed on.
+    /// Whether part of the body has been forwarded.
     begun: bool,
-    /// Counts those that broke after that.
+    /// Counts responses that fail after part of their body was forwarded.
     broken: Counter,
 }
 
 impl Answer {
-    /// The answer that `head` begins; `end`: it has no body. Its head and its trailers have `header_bytes_max` bytes
-    /// (`calls.header_bytes_max`) at most, each. `broken` counts it if it breaks behind a part of its body.
+    /// Validates the response headers `head` and wraps the body. `end` means that there is no body. The headers and the
+    /// trailers are each limited to `header_bytes_max` (`calls.header_bytes_max`).
     ///
     /// # Errors
-    /// It is not one that a client may see.
+    /// Fails if the headers are too large or are not valid gRPC.
     pub(super) fn new(
         head: &Response<()>,
         body: H2Source,
@@ -66,7 +66,7 @@ impl Answer {
         Ok(Answer { body, header_bytes_max, wants_status, short: false, begun: false, broken })
     }
 
-    /// The next part, checked.
+    /// Returns the next part after validating it.
     async fn checked(&mut self) -> Result<BodyPart<Http2Pool>, CallError> {
         if self.short {
             return Err(no_status());
@@ -113,7 +113,7 @@ impl BodySource<Http2Pool> for Answer {
     }
 }
 
-/// How an answer ends that broke.
+/// Returns the trailers that end a failed response.
 fn trailers(failure: CallError) -> HeaderMap {
     let status = match failure {
         CallError::Failed(failed) => status(failed.error),
@@ -127,12 +127,12 @@ fn trailers(failure: CallError) -> HeaderMap {
         CallError::Gone => Status::new(Code::Internal, "the instance's response is incomplete"),
     };
     let mut trailers = HeaderMap::new();
-    // Refused only if the message is no header value, and it is percent-encoded.
+    // This fails only for an invalid header value, and the message is percent-encoded.
     let _ = status.add_header(&mut trailers);
     trailers
 }
 
-/// What a gRPC client makes of a reset.
+/// Returns the status to which gRPC clients map a reset.
 fn code_of(reason: Reason) -> Code {
     match reason {
         Reason::REFUSED_STREAM => Code::Unavailable,
@@ -147,18 +147,18 @@ fn no_status() -> CallError {
     CallError::unknown("the instance ended its response without a grpc-status")
 }
 
-/// Refuses what is larger than `calls.header_bytes_max`.
-fn measure(what: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), CallError> {
+/// Rejects headers that exceed `calls.header_bytes_max`.
+fn measure/*=>check_size*/(kind: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), CallError> {
     let bytes = list_bytes(headers);
     if bytes as u64 <= bytes_max {
         return Ok(());
     }
     let message =
-        format!("the instance responded with {what} of {bytes} bytes, more than calls.header_bytes_max ({bytes_max})");
+        format!("the instance responded with {kind} of {bytes} bytes, more than calls.header_bytes_max ({bytes_max})");
     Err(CallError::over("calls.header_bytes_max", bytes_max, message))
 }
 
-/// Checks what gRPC says of an answer's head and trailers.
+/// Checks `grpc-status` and binary metadata in response headers or trailers.
 fn check(headers: &HeaderMap) -> Result<(), CallError> {
     let mut statuses = 0;
     for (name, value) in headers {
@@ -188,7 +188,7 @@ fn is_status_code(value: &[u8]) -> bool {
     }
 }
 
-/// Values with and without padding are taken, and several of them with commas between.
+/// Accepts values with or without padding, and comma-separated lists of them.
 fn is_base64(value: &[u8]) -> bool {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     value.split(|byte| *byte == b',').all(|part| {
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_grpc_says_is_taken_and_the_rest_is_told() {
+    fn validates_grpc_status_and_binary_metadata() {
         for status in ["0", "7", "10", "16"] {
             assert_eq!(checked("grpc-status", status.as_bytes()), Ok(()), "{status}");
         }
@@ -218,7 +218,7 @@ mod tests {
         for value in ["A", "AAEC=", "A===", "====", "AA-_", "hällo", "AA=A", "AAAAA"] {
             assert!(checked("some-bin", value.as_bytes()).is_err(), "{value}");
         }
-        assert_eq!(checked("some", b"\xff\xfe"), Ok(()), "it is no gRPC, and no library breaks at it");
+        assert_eq!(checked("some", b"\xff\xfe"), Ok(()), "not valid gRPC, but harmless to clients");
         let mut two = HeaderMap::new();
         two.append(STATUS, HeaderValue::from_static("0"));
         two.append(STATUS, HeaderValue::from_static("0"));

@@ -12,7 +12,7 @@ use weft_proto::v1::ErrorCode;
 use crate::protocol::Head;
 use crate::{BufferedResponse, CallError, CallProxy, CallSpec, Http2Pool};
 
-/// Bytes of a message's head: whether it is compressed, and its length.
+/// The size of a gRPC message prefix: the compression flag and the length.
 const HEAD_BYTES: usize = 5;
 
 /// The reason why a unary call returned no message.
@@ -56,17 +56,17 @@ fn framed(message: &impl Message) -> Bytes {
     body.freeze()
 }
 
-fn answer(whole: &BufferedResponse<Http2Pool>) -> Result<Bytes, Status> {
+fn answer/*=>response_message*/(whole: &BufferedResponse<Http2Pool>) -> Result<Bytes, Status> {
     for headers in std::iter::once(whole.head.headers()).chain(&whole.trailers) {
         if let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) {
             return Err(status);
         }
     }
-    let wrong = || Status::internal("the instance's response is not a complete message");
+    let incomplete = || Status::internal("the instance's response is not a complete message");
     let mut data = whole.data.clone();
     if data.len() < HEAD_BYTES || data.get_u8() != 0 {
-        return Err(wrong());
+        return Err(incomplete());
     }
     let length = data.get_u32() as usize;
-    (length <= data.len()).then(|| data.slice(..length)).ok_or_else(wrong)
+    (length <= data.len()).then(|| data.slice(..length)).ok_or_else(incomplete)
 }

@@ -1,7 +1,7 @@
 //! Runs an admitted call at the home node.
 //!
-//! The call runs on its own task, because a frontend drops its future when the client gives up. A server usually goes on running a
-//! cancelled call, so the task of a serial call keeps the key until the instance has responded.
+//! The call runs on its own task, because a frontend drops its future when the client cancels. A server usually keeps
+//! running a cancelled call, so the task of a serial call keeps the key until the instance has responded.
 
 use std::future::ready;
 use std::pin::pin;

@@ -1,7 +1,7 @@
 //! Calls of owned services (P11). `weft_cluster::ownership` describes the protocol.
 //!
 //! The client's node finds the key's owner and follows redirects (`routing`). The home node admits the call (`slots`) and runs it on
-//! a task of its own, which outlives a client that gives up (`dispatch`).
+//! a task of its own, which outlives a client that cancels (`dispatch`).
 
 mod dispatch;
 mod metrics;

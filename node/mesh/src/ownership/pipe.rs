@@ -37,7 +37,7 @@ pub(super) fn request_channel<P: Protocol>(whole: Option<Vec<Bytes>>) -> (Reques
     let (sender, receiver) = mpsc::channel(whole.as_ref().map_or(0, Vec::len) + 1);
     if let Some(body) = whole {
         for part in body.into_iter().map(|data| BodyPart::Data(data, false)).chain([BodyPart::End]) {
-            assert!(sender.try_send(part).is_ok(), "the channel has room for the whole body");
+            assert!(sender.try_send(part).is_ok(), "the channel has capacity for the whole body");
         }
     }
     (RequestSender(sender), RequestReceiver(receiver))

@@ -25,8 +25,8 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<P: Protocol> CallProxy<P> {
-    /// Makes one attempt of a call to an owned service. What has reached no instance is routed again. `at` is set to the
-    /// instance that was tried last.
+    /// Makes one attempt of a call to an owned service, and routes the call again as long as it has reached no
+    /// instance. `at` is set to the instance that was tried last.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` without a key, `NO_INSTANCE` if the key gets no owner in time, and a redirect if the service is no

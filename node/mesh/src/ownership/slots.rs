@@ -54,7 +54,7 @@ pub(crate) struct SlotTicket {
     pub(super) serial: bool,
     /// How many calls were waiting for the key when this one arrived.
     queued_ahead: usize,
-    /// What is reported when the ticket is dropped.
+    /// The result that is reported to the gate when the ticket is dropped.
     pub(super) end: CallEnd,
 }
 

@@ -19,7 +19,8 @@ pub(super) struct CallCounters {
 }
 
 impl CallCounters {
-    /// Counts a call. Rejected and cancelled calls have no latency that says anything about the service.
+    /// Counts a call. The latency of rejected and cancelled calls is not recorded, because it does not reflect the
+    /// service.
     pub(super) fn record(&self, result: CallResult, latency: Duration) {
         let counter = match result {
             CallResult::Success => &self.successes,

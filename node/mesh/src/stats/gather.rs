@@ -77,7 +77,7 @@ impl CallStats {
         sum
     }
 
-    async fn ask(
+    async fn ask/*=>query_node*/(
         &self,
         view: &ClusterView,
         query: &Query,

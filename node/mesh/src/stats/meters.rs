@@ -1,4 +1,4 @@
-//! The handles through which calls, outlier detection and circuit breakers report what happens.
+//! The handles through which calls, outlier detection and circuit breakers report events.
 
 use std::collections::BTreeMap;
 use std::fmt;

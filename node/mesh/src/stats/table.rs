@@ -73,7 +73,8 @@ impl MeterTable {
         entry.meter.clone()
     }
 
-    /// Drains the counters, advances the windows, forgets what is no longer registered and updates the gauges.
+    /// Drains the counters, advances the windows, drops the meters of deregistered services and instances, and updates
+    /// the gauges.
     pub(super) fn tick(&mut self, view: &ClusterView, now: Instant) {
         self.drain(view);
         self.clock.advance(self.elapsed_ms(now));

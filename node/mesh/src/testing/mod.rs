@@ -35,13 +35,13 @@ use super::{CallProxy, CallRouter, CallsConfig, Http2Pool, MeshParts as CallPart
 
 /// The service that all instances have.
 pub const SERVICE: &str = "t.Echo";
-/// Bytes in a connection of memory.
+/// The buffer size of an in-memory connection.
 pub const PIPE_BYTES: usize = 64 << 10;
 /// `thrift.message_bytes_max` towards instances.
 pub const THRIFT_BYTES_MAX: usize = 17 << 20;
 
 /// Dispatches the peer requests that calls use.
-struct PeerDoor<P: Protocol>(CallProxy<P>);
+struct PeerDoor/*=>PeerHandler*/<P: Protocol>(CallProxy<P>);
 
 impl<P: Protocol> Inbound for PeerDoor<P> {
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
@@ -63,13 +63,13 @@ impl<P: Protocol> Inbound for PeerDoor<P> {
     fn gossip(&self, _from: SocketAddr, _packet: Bytes) {}
 }
 
-/// A node that carries calls.
+/// A node that proxies calls.
 pub struct MeshTestNode<P: Protocol = Http2Pool> {
     pub calls: CallProxy<P>,
     pub tasks: Tasks,
     pub view: watch::Sender<Arc<ClusterView>>,
     pub failed: Arc<Mutex<Vec<(InstanceId, String)>>>,
-    /// The index of the newest entry of the registry, as its leader says.
+    /// The registry's commit index, as its leader would report it.
     pub newest: Arc<AtomicU64>,
     links: Links,
 }
@@ -81,10 +81,10 @@ impl<P: Protocol> MeshTestNode<P> {
         let links = links(ca, id, &tasks).await;
         let view = watch::Sender::new(Arc::new(view(NodeId(id), &[], &[])));
         let failed: Arc<Mutex<Vec<_>>> = Arc::default();
-        let told = failed.clone();
+        let recorded = failed.clone();
         let newest = Arc::<AtomicU64>::default();
         let committed = newest.clone();
-        // Full soon: a test counts the bytes that calls leave behind.
+        // A small log fills quickly, so that it does not distort tests that measure the memory left behind by calls.
         let decisions = DecisionsConfig { bytes_max: ByteSize::kib(8) };
         let calls = CallProxy::start(CallRouter::new(CallParts {
             dialer: Dialer::new(host.clone(), &config.tls_ca).expect("no file is named"),
@@ -97,7 +97,7 @@ impl<P: Protocol> MeshTestNode<P> {
             config,
             thrift_bytes_max: THRIFT_BYTES_MAX as u64,
             telemetry: Telemetry::default(),
-            failed: Arc::new(move |id, reason: &str| told.lock().push((id, reason.to_owned()))),
+            failed: Arc::new(move |id, reason: &str| recorded.lock().push((id, reason.to_owned()))),
             audit: weft_auth::AuditLog::default(),
             limits: Arc::default(),
         }));
@@ -123,7 +123,7 @@ impl<P: Protocol> MeshTestNode<P> {
     }
 }
 
-/// Two nodes with a link; the instance is at home on the second.
+/// Starts two linked nodes. The first sees the instance's home as the second, and the second sees it as node `home`.
 pub async fn pair<P: Protocol>(home: u64) -> (Arc<MemoryNet>, MeshTestNode<P>, MeshTestNode<P>) {
     let ca = authority();
     let net = MemoryNet::new();
@@ -164,7 +164,7 @@ pub fn authority() -> Authority {
     Authority::create(&*host, "test").expect("a CA")
 }
 
-/// An instance on a port of the net.
+/// Returns the record of an instance on a port of the in-memory network.
 pub fn record(id: u64, home: NodeId, port: u16) -> InstanceRecord {
     InstanceRecord {
         id,
@@ -178,7 +178,7 @@ pub fn record(id: u64, home: NodeId, port: u16) -> InstanceRecord {
     }
 }
 
-/// A view with these instances of one service, whose idempotent methods are these.
+/// Returns a view with one service that has these instances and idempotent methods.
 pub fn view(me: NodeId, instances: &[InstanceRecord], idempotent: &[&str]) -> ClusterView {
     let service = ServiceRecord {
         namespace: "default".into(),

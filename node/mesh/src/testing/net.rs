@@ -15,14 +15,14 @@ use super::PIPE_BYTES;
 
 type Listeners = Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<DuplexStream>>>>;
 
-/// A host whose connections are made of memory.
+/// A host whose connections are in-memory pipes.
 pub struct MemoryNet {
     host: Arc<TestHost>,
     listeners: Listeners,
     names: Mutex<BTreeMap<String, Vec<SocketAddr>>>,
 }
 
-/// Ports from here on say nothing to who connects.
+/// Connecting to this port or a higher one hangs forever.
 pub const SILENT: u16 = 1_000;
 
 impl MemoryNet {
@@ -34,37 +34,38 @@ impl MemoryNet {
         })
     }
 
-    /// From now on `name` has the addresses of these ports.
+    /// Makes `name` resolve to the addresses of `ports`.
     pub fn name(&self, name: &str, ports: &[u16]) {
         let addresses = ports.iter().copied().map(address).collect();
         self.names.lock().insert(name.to_owned(), addresses);
     }
 
-    /// Takes the connections made to a port; none are taken any more when the receiver is dropped.
+    /// Listens on a port and returns its connections. Dropping the receiver closes the port.
     pub fn take(&self, port: u16) -> mpsc::UnboundedReceiver<DuplexStream> {
-        let (listener, taken) = mpsc::unbounded_channel();
+        let (listener, accepted) = mpsc::unbounded_channel();
         self.listeners.lock().insert(address(port), listener);
-        taken
+        accepted
     }
 
-    /// Passes connections to one port on to another. At each send those that are open go silent; all end when the sender drops.
+    /// Relays connections from one port to another. Each send on the returned sender makes the open connections go
+    /// silent, and dropping it closes all.
     pub fn relay(self: &Arc<Self>, from: u16, to: u16) -> watch::Sender<()> {
         let net = self.clone();
-        let mut taken = self.take(from);
-        let (relay, mut told) = watch::channel(());
+        let mut accepted = self.take(from);
+        let (relay, mut signal) = watch::channel(());
         tokio::spawn(async move {
             loop {
                 let mut near = tokio::select! {
                     biased;
-                    changed = told.changed() => if changed.is_ok() { continue } else { return },
-                    near = taken.recv() => near.expect("the port is this one's"),
+                    changed = signal.changed() => if changed.is_ok() { continue } else { return },
+                    near = accepted.recv() => near.expect("the port is this one's"),
                 };
                 let mut far = net.connect(address(to)).await.expect("it is served").io;
-                let mut told = told.clone();
+                let mut signal = signal.clone();
                 tokio::spawn(async move {
                     tokio::select! {
                         biased;
-                        _ = told.changed() => while told.changed().await.is_ok() {},
+                        _ = signal.changed() => while signal.changed().await.is_ok() {},
                         _ = copy_bidirectional(&mut near, &mut far) => {}
                     }
                 });

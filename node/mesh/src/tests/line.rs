@@ -26,7 +26,7 @@ pub(super) struct Line {
     idle: Mutex<Vec<BufStream<Box<dyn Io>>>>,
 }
 
-/// The head of a request is its method. That of an answer says nothing, and trailers there are none.
+/// A request's head is its method. A response's head is empty, and there are no trailers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Word(pub(super) String);
 
@@ -106,13 +106,13 @@ impl Protocol for Line {
     }
 }
 
-/// An instance; its port is what it answers. Says which methods were called.
+/// Starts an instance that includes its port in each response. Returns the methods that were called.
 pub(super) fn serve(net: &MemoryNet, port: u16) -> Arc<Mutex<Vec<String>>> {
-    let mut taken = net.take(port);
+    let mut accepted = net.take(port);
     let called = Arc::new(Mutex::new(Vec::new()));
     let seen = called.clone();
     tokio::spawn(async move {
-        while let Some(io) = taken.recv().await {
+        while let Some(io) = accepted.recv().await {
             let seen = seen.clone();
             tokio::spawn(async move {
                 let mut io = BufStream::new(io);

@@ -16,11 +16,11 @@ use weft_thrift_wire::{Error, Message, Messages};
 use crate::failure::CallError;
 use crate::idle::Age;
 
-/// The limit of messages, as the configuration has it.
+/// The configuration key of the message size limit.
 pub(super) const BYTES_MAX: &str = "thrift.message_bytes_max";
-/// Room that is made for each read.
+/// Buffer space reserved for each read.
 const READ_BYTES: usize = 16 << 10;
-/// Each answer may hold so many bytes, whatever the others hold.
+/// Bytes that each message may buffer outside the budget.
 const FREE_BYTES: usize = 64 << 10;
 
 /// An open connection.
@@ -58,19 +58,19 @@ impl Connection {
         }
     }
 
-    /// The number of the next call on it.
+    /// Returns the sequence ID for the next call.
     pub(super) fn next_seqid(&mut self) -> i32 {
         self.seqid = self.seqid.wrapping_add(1) & i32::MAX;
         self.seqid
     }
 
-    /// Whether it can take a call: the instance has neither closed it nor said anything that nobody asked for.
+    /// Whether the connection can take a call: the instance has neither closed it nor sent unsolicited data.
     pub(super) fn is_quiet(&mut self) -> bool {
         self.buffer.is_empty() && self.io.read_buf(&mut self.buffer).now_or_never().is_none()
     }
 
     /// Records that its call has finished.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn rest/*=>mark_idle*/(&mut self) {
         self.idle_since = Instant::now();
         self.age.rest(self.idle_since);
     }
@@ -86,7 +86,7 @@ impl Connection {
     /// Sends a message.
     ///
     /// # Errors
-    /// Honest about whether a byte of it went out.
+    /// The error states accurately whether any byte was sent.
     pub(super) async fn send(&mut self, message: &[u8]) -> Result<(), CallError> {
         let mut sent = 0;
         while sent < message.len() {
@@ -110,10 +110,10 @@ impl Connection {
         })
     }
 
-    /// The answer. What it holds beside the first 64 KiB is taken from `unread` until the grant drops.
+    /// Reads a response. Bytes beyond the first 64 KiB count against `unread` until the grant is dropped.
     ///
     /// # Errors
-    /// The call may have run, and no good answer has come.
+    /// No valid response arrived, and the call may have run.
     pub(super) async fn receive(&mut self, unread: &MemoryBudget) -> Result<(Message, MemoryGrant), CallError> {
         let mut grant = unread.grant();
         loop {
@@ -148,7 +148,7 @@ impl AsRef<Age> for Connection {
     }
 }
 
-/// Why a call ends whose answer is none that can be passed on.
+/// Returns the error for a response that cannot be decoded or is too large.
 pub(super) fn unreadable(error: Error) -> CallError {
     match error {
         Error::TooLarge { max, what, .. } if what != "an HTTP head" => {
@@ -159,15 +159,15 @@ pub(super) fn unreadable(error: Error) -> CallError {
     }
 }
 
-/// Why a call ends whose message would hold more than there is.
-pub(super) fn no_room(unread: &MemoryBudget) -> CallError {
+/// Returns the error for a message that exceeds the memory budget.
+pub(super) fn no_room/*=>budget_error*/(unread: &MemoryBudget) -> CallError {
     const LIMIT: &str = "calls.unread_bytes_max";
     let max = unread.bytes_max().unsigned_abs();
     CallError::over(LIMIT, max, format!("buffered call data has reached {LIMIT} ({max} bytes)"))
 }
 
-/// Bytes that are gathered until a message is whole.
-pub(super) struct Gathered {
+/// Buffers the parts of a message until it is complete.
+pub(super) struct Gathered/*=>MessageBuffer*/ {
     parts: Vec<Bytes>,
     bytes: usize,
     grant: MemoryGrant,
@@ -178,14 +178,14 @@ impl Gathered {
         Gathered { parts: Vec::new(), bytes: 0, grant: unread.grant() }
     }
 
-    /// Adds a part; false if there is no room for it.
+    /// Adds a part. Returns false if the budget cannot cover it.
     pub(super) fn push(&mut self, part: Bytes) -> bool {
         self.bytes += part.len();
         self.parts.push(part);
         self.grant.resize(self.bytes.saturating_sub(FREE_BYTES) as u64)
     }
 
-    /// All of them as one.
+    /// Concatenates the parts.
     pub(super) fn join(&mut self) -> Bytes {
         match self.parts.len() {
             1 => self.parts.swap_remove(0),

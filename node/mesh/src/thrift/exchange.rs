@@ -20,14 +20,15 @@ use crate::failure::CallError;
 use crate::relay::{beside, relay};
 use crate::trusted::TrustedHeaders;
 
-/// Brings a call to the instance, and its answer to `client`.
-pub(super) async fn carry(
+/// Sends a call to the instance, and its response to `client`.
+pub(super) async fn carry/*=>proxy_call*/(
     pool: &Arc<ThriftPool>,
     request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<ThriftPool>,
 ) -> Result<(), CallError> {
-    // First of all: arguments that are not taken from their source can go elsewhere, however large they are.
+    // Get the connection first: until the arguments are read from their source, the call can be retried elsewhere
+    // whatever their size.
     let head = request.head();
     let deadline = request.deadline();
     let mut lease = beside(client, pin!(pool.lease(head))).await??;
@@ -57,7 +58,7 @@ pub(super) async fn carry(
     let relayed = relay(pin!(up), pin!(begin), client).await;
     if let Err(CallError::Failed(failed)) = &relayed
         && !failed.not_sent
-        // A limit of this node's says nothing against the instance.
+        // Hitting one of this node's limits is not the instance's fault.
         && failed.error.limit.is_empty()
     {
         pool.failed(&format!("{}: {}", pool.endpoint, failed.error.message));
@@ -65,7 +66,7 @@ pub(super) async fn carry(
     relayed
 }
 
-/// Takes in all of the arguments.
+/// Reads the complete arguments.
 async fn gather(
     pool: &ThriftPool,
     request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
@@ -87,10 +88,10 @@ async fn gather(
     }
 }
 
-/// The call as the instance reads it.
+/// Encodes the call in the instance's format.
 ///
 /// # Errors
-/// The instance does not speak what the client does, and it cannot be translated.
+/// The arguments cannot be translated to the instance's protocol.
 fn message(
     pool: &ThriftPool,
     format: &ThriftInstance,
@@ -118,7 +119,7 @@ fn message(
     Ok(thrift::wrap(format, &pool.endpoint.address, message, seqid, rewritten.as_ref().unwrap_or(&request.info)))
 }
 
-/// Takes the answer from the connection, checks that it is one to this call, and writes it as the client reads it.
+/// Reads the response, checks that it belongs to this call, and translates it to the client's protocol.
 async fn receive(
     pool: &ThriftPool,
     mut lease: Lease,
@@ -143,22 +144,22 @@ async fn receive(
     Ok((ThriftAnswer { kind: head.kind, info }, Struct(Some((result, grant)))))
 }
 
-/// Whether it is an answer to this call. Some servers cannot say to what they answer with an exception.
+/// Checks that a response belongs to this call. Some servers omit the method name from an exception.
 fn check(head: &Head<'_>, request: &ThriftRequest, seqid: i32) -> Result<(), CallError> {
     let name = head.name.rsplit(':').next().unwrap_or_default();
     let is_nameless = head.kind == MessageType::Exception && name.is_empty();
-    let wrong = match head.kind {
+    let mismatch = match head.kind {
         MessageType::Call | MessageType::Oneway => "with a call",
         _ if is_nameless => return Ok(()),
         _ if name != request.method() => "to another method",
         _ if head.seqid != seqid => "to another call",
         _ => return Ok(()),
     };
-    Err(CallError::unknown(format!("the instance responded {wrong}: {:?} with seqid {}", head.name, head.seqid)))
+    Err(CallError::unknown(format!("the instance responded {mismatch}: {:?} with seqid {}", head.name, head.seqid)))
 }
 
-/// A result that is all here, with its room.
-struct Struct(Option<(Bytes, MemoryGrant)>);
+/// A complete result struct, with its memory grant.
+struct Struct/*=>ResultBody*/(Option<(Bytes, MemoryGrant)>);
 
 impl BodySource<ThriftPool> for Struct {
     async fn next(&mut self) -> Result<BodyPart<ThriftPool>, CallError> {

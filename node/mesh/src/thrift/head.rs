@@ -78,12 +78,11 @@ impl ThriftRequest {
         format!("if {method} is a oneway method, run `weft service configure thrift:{service} --oneway {method}`")
     }
 
-    /// The service, as a multiplexed instance has it.
+    /// Returns the service's name, as a multiplexed instance expects it.
     pub(super) fn service(&self) -> &str {
         self.split().0
     }
 
-    /// The method.
     pub(super) fn method(&self) -> &str {
         self.split().1
     }
@@ -145,7 +144,7 @@ impl Head for ThriftRequest {
 
 /// The message header of a Thrift response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ThriftAnswer {
+pub struct ThriftAnswer/*=>ThriftResponse*/ {
     /// A reply or an application exception. `Oneway` means that there is no response.
     pub kind: MessageType,
     /// The response's THeader and HTTP headers.

@@ -85,12 +85,12 @@ pub(super) async fn finish(
     deadline: Option<Instant>,
 ) {
     // The call was delivered, so it must not be reported as having timed out.
-    let patience =
+    let wait_max =
         deadline.map_or(DRAIN_TIMEOUT, |deadline| deadline.saturating_duration_since(Instant::now()) * 9 / 10);
     if thrift::transport(&lease.connection.format) == Transport::Http {
-        await_http_response(pool, lease, patience).await;
+        await_http_response(pool, lease, wait_max).await;
     } else if pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
-        let _ = timeout(patience, lease.connection.drain()).await;
+        let _ = timeout(wait_max, lease.connection.drain()).await;
     } else {
         reserve(pool, lease, client_of(request));
     }
@@ -133,7 +133,7 @@ fn reserve(pool: &Arc<ThriftPool>, mut lease: Lease, client: u64) {
 }
 
 /// HTTP servers may cancel a request on a half-close, so the end of the response marks the end of the call.
-async fn await_http_response(pool: &Arc<ThriftPool>, mut lease: Lease, patience: Duration) {
+async fn await_http_response(pool: &Arc<ThriftPool>, mut lease: Lease, wait_max: Duration) {
     let (responded, response) = oneshot::channel();
     let owner = pool.clone();
     pool.shared.tasks.spawn("thrift oneway", async move {
@@ -144,7 +144,7 @@ async fn await_http_response(pool: &Arc<ThriftPool>, mut lease: Lease, patience:
         }
     });
     let is_silent = &pool.oneway.is_silent;
-    if !is_silent.load(Ordering::Relaxed) && timeout(patience.min(HTTP_WAIT), response).await.is_err() {
+    if !is_silent.load(Ordering::Relaxed) && timeout(wait_max.min(HTTP_WAIT), response).await.is_err() {
         is_silent.store(true, Ordering::Relaxed);
     }
 }

@@ -132,13 +132,13 @@ impl ThriftPool {
         (self.shared.failed)(self.id, reason);
     }
 
-    /// What a message may have.
+    /// Returns the limits for decoding messages.
     pub(super) fn limits(&self) -> Limits {
         let message_bytes_max = usize::try_from(self.shared.thrift_bytes_max).unwrap_or(usize::MAX);
         Limits { message_bytes_max, ..Limits::default() }
     }
 
-    /// What calls may hold of what is not whole, or not read.
+    /// Returns the memory budget for incomplete or unread messages.
     pub(super) fn unread(&self) -> &MemoryBudget {
         &self.shared.unread
     }

@@ -66,7 +66,8 @@ fn instance(net: &MemoryNet) -> mpsc::Receiver<RunningRequest> {
     running
 }
 
-/// Tells a node that the serial service's only slot is held by node 2 under `epoch`, with a lease that outlasts the test.
+/// Makes a node see the serial service's only slot as held by node 2 under `epoch`, with a lease that outlasts the
+/// test.
 fn assign<P: Protocol>(node: &MeshTestNode<P>, epoch: u64) {
     let mut state = node.view.borrow().registry.to_proto();
     state.level = 3;
@@ -133,7 +134,7 @@ async fn cancelled_call_keeps_its_key_until_the_instance_responds() {
         let cancelled = call(node, Some(7), "first");
         let first = requests.recv().await.expect("the first call arrives");
         assert_eq!((&first.headers["weft-slot"], &first.headers["weft-epoch"]), (&0.into(), &5.into()));
-        assert!(!first.headers.contains_key("weft-timeout"), "the instance must not give up by itself");
+        assert!(!first.headers.contains_key("weft-timeout"), "the instance must not time the call out");
         cancelled.abort();
         assert!(cancelled.await.is_err());
 
