@@ -1,5 +1,7 @@
-//! Who asks, and as part of which trace. Every door makes one `Caller` per request and passes it on to what it
-//! calls, so that access control and tracing have one place to look. It goes on with the work to other nodes.
+//! The identity and trace context of a request.
+//!
+//! Every frontend creates one [`Caller`] per request and passes it on, so that access control and tracing have a single
+//! source. It travels with the request to other nodes.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,59 +12,60 @@ use weft_proto::internal::v1 as wire;
 use crate::connections::Via;
 use crate::ids::Millis;
 
-/// The principal of a caller that nothing is known of.
+/// The principal of an unauthenticated caller.
 pub const ANONYMOUS: &str = "anonymous";
-/// What begins the principals of nodes. No client has such a name.
+/// The prefix of node principals. No client can have such a name.
 pub const NODE: &str = "node:";
-/// What begins the principals in whose names handlers reply. Roles are granted to them, and no client has such a name.
+/// The prefix of the principals under which handlers reply. Roles can be granted to them, but no client can have such a
+/// name.
 pub const HANDLER: &str = "handler:";
 /// The longest `tracestate` that is kept. W3C Trace Context §3.3.1.5 asks for at least 512 characters.
 pub const TRACESTATE_BYTES_MAX: usize = 1024;
 
-/// How a caller has shown who it is.
+/// How a caller authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Proof {
-    /// It has not, or another node has seen to that.
+pub enum Proof/*=>Credential*/ {
+    /// The caller has not authenticated, or another node has authenticated it.
     #[default]
     None,
-    /// It is a node of this cluster.
+    /// The caller is a node of this cluster.
     Node,
-    /// By a certificate for clients.
+    /// A client certificate.
     Certificate,
-    /// By the token of this id: it counts for as long as the registry has it.
+    /// The token with this ID. It is valid until it expires or is revoked.
     Token(Arc<str>),
-    /// By a token of an identity provider, which has said this.
+    /// An identity provider's token with these claims.
     Claims(Arc<Claims>),
 }
 
-/// What an identity provider says of a caller.
+/// An identity provider's claims about a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
     /// Its groups, without `group:`.
     pub groups: Vec<String>,
-    /// From then on it counts no more.
+    /// When the claims expire.
     pub until: Millis,
 }
 
-/// Who asks. Cheap to clone.
+/// The identity and trace context of a request. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The name that it has proved; [`ANONYMOUS`] if none.
+    /// The authenticated name, or [`ANONYMOUS`].
     pub principal: Arc<str>,
-    /// How it has proved it. That is for the node which it is connected to: others are told the name.
-    pub proof: Proof,
+    /// How the caller authenticated. Only its own node knows this; other nodes receive just the principal.
+    pub proof/*=>credential*/: Proof,
     /// The trace that the request is part of.
     pub trace: Trace,
-    /// Where it comes from. It is not passed on with each piece of work.
+    /// The client's address. It is not sent to other nodes.
     pub remote: Option<SocketAddr>,
     /// The client's connection to this node, for its namespace's quota.
     pub via: Via,
 }
 
 impl Caller {
-    /// A caller that has proved nothing.
+    /// Returns an unauthenticated caller.
     pub fn anonymous() -> Caller {
-        // Shared: one is made for each batch that comes over a link.
+        // Shared, because a caller is created for each batch that arrives over a link.
         static PRINCIPAL: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
         Caller {
             principal: PRINCIPAL.clone(),
@@ -73,33 +76,34 @@ impl Caller {
         }
     }
 
-    /// A node that acts by itself, by its name.
+    /// Returns the caller for a node that acts on its own behalf.
     pub fn node(name: &str) -> Caller {
         Caller::proven(&format!("{NODE}{name}"), Proof::Node)
     }
 
-    /// The handlers of a topic, whose replies a node passes on. They may do what is granted to `handler:NAMESPACE/TOPIC`.
+    /// Returns the caller under which a node publishes the replies of a topic's handlers. It has the roles that are
+    /// granted to `handler:NAMESPACE/TOPIC`.
     pub fn handler(namespace: &str, topic: &str) -> Caller {
-        // It has the node's word, as who shows a certificate has that of its issuer, and is in no group.
+        // As with a certificate, the identity is vouched for and has no groups.
         Caller::proven(&format!("{HANDLER}{namespace}/{topic}"), Proof::Certificate)
     }
 
-    /// A caller that has proved its name.
-    pub fn proven(principal: &str, proof: Proof) -> Caller {
-        Caller { principal: principal.into(), proof, ..Caller::anonymous() }
+    /// Returns an authenticated caller.
+    pub fn proven/*=>authenticated*/(principal: &str, credential: Proof) -> Caller {
+        Caller { principal: principal.into(), proof: credential, ..Caller::anonymous() }
     }
 
-    /// The same caller, with a request of this trace.
+    /// Returns this caller with another trace context.
     pub fn traced(&self, trace: Trace) -> Caller {
         Caller { trace, ..self.clone() }
     }
 
-    /// The same caller, at this address.
+    /// Returns this caller with a remote address.
     pub fn at(self, remote: SocketAddr) -> Caller {
         Caller { remote: Some(remote), ..self }
     }
 
-    /// What goes to another node with the work; `None` for an anonymous caller without a trace.
+    /// Converts the caller for another node. Returns `None` for an anonymous caller without a trace.
     pub fn to_wire(&self) -> Option<wire::Caller> {
         let known = &*self.principal != ANONYMOUS;
         (known || self.trace.0.is_some()).then(|| wire::Caller {
@@ -109,7 +113,7 @@ impl Caller {
         })
     }
 
-    /// The caller that another node names.
+    /// Restores a caller that another node sent.
     pub fn from_wire(caller: Option<wire::Caller>) -> Caller {
         let Some(wire::Caller { principal, traceparent, tracestate }) = caller else { return Caller::anonymous() };
         let anonymous = Caller::anonymous();
@@ -142,8 +146,8 @@ struct Context {
 impl Trace {
     /// The trace of a request's `traceparent` and `tracestate` (empty if there is none).
     ///
-    /// A `traceparent` that breaks the format makes no trace, and a `tracestate` that is too long is left out, as the
-    /// specification asks. Source: W3C Trace Context §3.2.
+    /// As the specification requires, a malformed `traceparent` yields no trace, and an overlong `tracestate` is
+    /// dropped. Source: W3C Trace Context §3.2.
     pub fn received(parent: &str, state: &str) -> Trace {
         if !is_traceparent(parent) {
             return Trace::default();
@@ -162,12 +166,12 @@ impl Trace {
         self.0.as_ref().map_or("", |context| &context.state)
     }
 
-    /// The beginning of a trace that is recorded. Neither id may be 0.
+    /// Starts a sampled trace. Neither ID may be 0.
     pub fn begun(id: u128, span: u64) -> Trace {
         Trace::received(&format!("00-{id:032x}-{span:016x}-01"), "")
     }
 
-    /// The same trace, further on: for what is done within the span `span`, whose id may not be 0. No trace stays none.
+    /// Returns the context for work within the span `span`, whose ID must not be 0. An absent trace stays absent.
     pub fn within(&self, span: u64) -> Trace {
         let Some((parent, id)) = self.parent().zip(self.id()) else { return Trace::default() };
         let flags = parent.get(53..55).unwrap_or("00");
@@ -180,7 +184,7 @@ impl Trace {
         Some((id, u64::from_str_radix(self.parent()?.get(36..52)?, 16).ok()?))
     }
 
-    /// Whether whoever began the trace has it recorded.
+    /// Whether the trace's sampled flag is set.
     pub fn is_sampled(&self) -> bool {
         let flags = self.parent().and_then(|parent| u8::from_str_radix(parent.get(53..55)?, 16).ok());
         flags.is_some_and(|flags| flags & 1 == 1)
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_within_a_span_is_of_the_same_trace() {
+    fn a_child_span_keeps_the_trace() {
         let trace = Trace::received(PARENT, "vendor=1");
         assert_eq!(trace.ids(), Some((0x4bf92f3577b34da6a3ce929d0e0e4736, 0x00f067aa0ba902b7)));
         let within = trace.within(0xab);
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_the_format_is_no_trace() {
+    fn a_malformed_traceparent_yields_no_trace() {
         let zeros = "00-00000000000000000000000000000000-00f067aa0ba902b7-01";
         let longer = format!("{PARENT}-more");
         let upper = PARENT.to_uppercase();

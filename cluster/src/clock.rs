@@ -1,23 +1,23 @@
-//! Which time a log gets: its owner's wall clock, unless it is far from the median of the voters' clocks.
+//! Chooses log time: the leader's wall clock, unless that is far from the median of the voters' clocks.
 //!
-//! A peer's clock is kept as its distance from this node's steady clock, which never jumps. So a jump of this node's
-//! own wall clock shows at once, and not only when the next peer has told its time. Time decides when, never who:
-//! nothing here is needed for safety.
+//! A peer's clock is stored as an offset from this node's monotonic clock. A jump of this node's wall clock is
+//! therefore detected immediately, without waiting for the next reading from a peer. Safety does not depend on this
+//! module: time never decides which node leads.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::ids::{Millis, NodeId};
 
-/// What a peer said is forgotten after this: its clock may have been set since.
+/// How long a peer's reading is used. Its clock may have been set since.
 pub const READING_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A link that is served this much too late has a backlog. Half of the smallest clock tolerance.
+/// A link that is served this late has a backlog. Half of the smallest clock tolerance.
 const LATENESS_MAX: Duration = Duration::from_millis(500);
 /// How long reading a backlog may take.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// What a node knows of its peers' wall clocks.
+/// The latest readings of the peers' wall clocks.
 #[derive(Debug, Default)]
 pub struct Clocks {
     readings: BTreeMap<NodeId, Reading>,
@@ -25,18 +25,18 @@ pub struct Clocks {
 
 #[derive(Debug)]
 struct Reading {
-    /// The peer's wall clock when this node's steady clock was 0.
+    /// The peer's wall clock when this node's monotonic clock was 0.
     base_ms: i64,
-    /// When it was heard, on the steady clock.
+    /// When the reading arrived, on the monotonic clock.
     at: Duration,
 }
 
-/// What came of a comparison.
+/// The result of comparing this node's clock with the voters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judgement {
+pub enum Judgement/*=>ClockCheck*/ {
     /// The node's own clock is good, or there is no majority to compare it with.
-    Taken(Millis),
-    /// It is far from the voters' median, which is to be used.
+    Taken/*=>Accepted*/(Millis),
+    /// The node's clock is far from the voters' median, which must be used instead.
     Refused {
         /// The voters' median.
         median: Millis,
@@ -44,26 +44,26 @@ pub enum Judgement {
 }
 
 impl Clocks {
-    /// A peer's wall clock shows `wall` at `now` of this node's steady clock.
-    pub fn heard(&mut self, now: Duration, peer: NodeId, wall: Millis) {
+    /// Records that a peer's wall clock shows `wall` at `now` on this node's monotonic clock.
+    pub fn heard/*=>record*/(&mut self, now: Duration, peer: NodeId, wall: Millis) {
         self.readings.retain(|_, reading| now < reading.at + READING_LIFETIME);
         self.readings.insert(peer, Reading { base_ms: wall.0.saturating_sub(millis(now)), at: now });
     }
 
-    /// Drops what is known of a peer.
+    /// Drops a peer's reading.
     pub fn forget(&mut self, peer: NodeId) {
         self.readings.remove(&peer);
     }
 
-    /// True if no peer's clock is further than `tolerance` from `mine`: then no median of any voters is.
+    /// Whether every peer's clock is within `tolerance` of `mine`. If so, the median of any set of voters is too.
     pub fn agree(&self, now: Duration, mine: Millis, tolerance: Duration) -> bool {
         self.fresh(now).all(|(_, wall)| mine.0.abs_diff(wall) <= tolerance.as_millis() as u64)
     }
 
-    /// Compares this node's wall clock `mine` with the median of the voters' clocks, its own among them.
+    /// Compares this node's wall clock `mine` with the median of the voters' clocks, including its own.
     ///
-    /// Of an even number the lower middle one counts: log time that stands still for a while can go on, log time
-    /// that is a year ahead cannot go back. With clocks of less than a majority there is nothing to compare with.
+    /// With an even count the lower median is used, because log time can catch up after a stall but can never move
+    /// back. Without readings from a majority, `mine` is accepted.
     pub fn judge(
         &self,
         now: Duration,
@@ -90,10 +90,10 @@ impl Clocks {
         }
     }
 
-    /// The wall clocks of the peers heard lately, as they show now.
+    /// Returns the current wall clock of each peer with a recent reading.
     fn fresh(&self, now: Duration) -> impl Iterator<Item = (NodeId, i64)> {
-        let heard = self.readings.iter().filter(move |(_, reading)| now < reading.at + READING_LIFETIME);
-        heard.map(move |(peer, reading)| (*peer, reading.base_ms.saturating_add(millis(now))))
+        let recent = self.readings.iter().filter(move |(_, reading)| now < reading.at + READING_LIFETIME);
+        recent.map(move |(peer, reading)| (*peer, reading.base_ms.saturating_add(millis(now))))
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// What is judged of a clock that shows `mine` ms after the start, 10 s in, by `peers` heard 5 s in.
+    /// Checks a clock that shows `mine` ms after the start at 10 s, against readings from `peers` at 5 s.
     fn judge(mine: i64, peers: &[(u64, i64)], voters: u64) -> Judgement {
         let mut clocks = Clocks::default();
         for (peer, ahead) in peers {
@@ -162,8 +162,8 @@ mod tests {
             ("no majority is known", 10_000 + YEAR_MS, &[(2, 0)], 5, taken(10_000 + YEAR_MS)),
             ("others than voters do not count", 10_000, &[(7, YEAR_MS), (8, YEAR_MS)], 1, taken(10_000)),
         ];
-        for (what, mine, peers, voters, expected) in table {
-            assert_eq!(judge(*mine, peers, *voters), *expected, "{what}");
+        for (case, mine, peers, voters, expected) in table {
+            assert_eq!(judge(*mine, peers, *voters), *expected, "{case}");
         }
     }
 
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn no_clock_that_a_peer_tells_overflows() {
+    fn extreme_peer_clocks_do_not_overflow() {
         let mut clocks = Clocks::default();
         for wall in [i64::MIN, i64::MAX] {
             clocks.heard(at(1_000_000), NodeId(2), Millis(wall));

@@ -1,49 +1,49 @@
-//! What becomes of a client's connection: decided from what it has done so far, with time as an argument.
+//! Decides when to ping or close a client's connection, and when to enlarge its flow-control window.
 
 use std::time::{Duration, Instant};
 
-/// A connection that receives a whole window in less than this would be faster with a larger one, unless the way to
-/// its client takes longer.
+/// A connection that receives a whole window in less than this would be faster with a larger one, unless its round-trip
+/// time is longer.
 const WINDOW_TIME: Duration = Duration::from_millis(500);
 
-/// What a connection is held to.
+/// The timeouts and limits of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// A client that says nothing for so long is pinged.
+    /// A client that sends nothing for this long is pinged.
     pub keepalive_interval: Duration,
-    /// How long it may take to answer.
+    /// How long the client has to respond to a ping.
     pub keepalive_timeout: Duration,
-    /// How long it may have no stream.
+    /// How long the connection may have no stream.
     pub idle_timeout: Duration,
-    /// How long it may read nothing of what waits for it.
+    /// How long the client may leave pending data unread.
     pub write_timeout: Duration,
-    /// Streams that it may reset at once.
+    /// Maximum burst of stream resets.
     pub resets_burst: u32,
-    /// Streams that it may reset each second after those.
+    /// Sustained rate of stream resets per second.
     pub resets_per_second: u32,
 }
 
-/// What is seen of a connection at one moment.
+/// A connection's counters at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Seen {
+pub struct Seen/*=>ConnectionSample*/ {
     /// Bytes read from the client so far.
     pub read_bytes: u64,
-    /// Bytes that the system has taken so far.
+    /// Bytes that the operating system has accepted so far.
     pub written_bytes: u64,
-    /// Bytes wait that the system does not take.
+    /// Whether a write is blocked.
     pub blocked: bool,
-    /// A stream is open.
+    /// Whether a stream is open.
     pub streams: bool,
 }
 
-/// What a look comes to.
+/// The result of a periodic check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing is to be done.
-    Well,
-    /// Ask the client whether it is there.
+    /// No action is needed.
+    Well/*=>Healthy*/,
+    /// Ping the client.
     Ping,
-    /// No stream for long: let it go in order.
+    /// The idle timeout has passed: close the connection gracefully.
     Idle,
     /// The client does not answer.
     Silent,
@@ -59,7 +59,7 @@ pub struct ConnectionHealth {
     idle_timeout: Duration,
     write_timeout: Duration,
     last: Seen,
-    heard_at: Instant,
+    heard_at/*=>received_at*/: Instant,
     busy_at: Instant,
     pinged_at: Option<Instant>,
     stalled_at: Option<Instant>,
@@ -68,7 +68,7 @@ pub struct ConnectionHealth {
 }
 
 impl ConnectionHealth {
-    /// That of a connection which has just been opened.
+    /// Creates the state of a new connection.
     pub fn new(config: &Limits, now: Instant) -> ConnectionHealth {
         ConnectionHealth {
             keepalive_interval: config.keepalive_interval,
@@ -85,47 +85,48 @@ impl ConnectionHealth {
         }
     }
 
-    /// How often to `look`: each limit holds with half of its time as error.
+    /// Returns the interval between calls of `check`: half of the shortest timeout, which is also the timeouts'
+    /// precision.
     pub fn period(&self) -> Duration {
         let shortest =
             self.keepalive_interval.min(self.keepalive_timeout).min(self.idle_timeout).min(self.write_timeout);
         shortest / 2
     }
 
-    /// The regular look at a connection.
-    pub fn look(&mut self, now: Instant, seen: Seen) -> Verdict {
-        if seen.read_bytes != self.last.read_bytes {
+    /// Runs the periodic check.
+    pub fn look/*=>check*/(&mut self, now: Instant, sample: Seen) -> Verdict {
+        if sample.read_bytes != self.last.read_bytes {
             (self.heard_at, self.pinged_at) = (now, None);
         }
-        if seen.streams {
+        if sample.streams {
             self.busy_at = now;
         }
-        let stalls = seen.blocked && self.last.blocked && seen.written_bytes == self.last.written_bytes;
+        let stalls = sample.blocked && self.last.blocked && sample.written_bytes == self.last.written_bytes;
         self.stalled_at = stalls.then(|| self.stalled_at.unwrap_or(now));
-        self.last = seen;
-        let is_over = |since: Instant, timeout| now.duration_since(since) >= timeout;
-        if self.stalled_at.is_some_and(|at| is_over(at, self.write_timeout)) {
+        self.last = sample;
+        let has_elapsed = |since: Instant, timeout| now.duration_since(since) >= timeout;
+        if self.stalled_at.is_some_and(|at| has_elapsed(at, self.write_timeout)) {
             return Verdict::Stalled;
         }
         if let Some(at) = self.pinged_at {
-            return if is_over(at, self.keepalive_timeout) { Verdict::Silent } else { Verdict::Well };
+            return if has_elapsed(at, self.keepalive_timeout) { Verdict::Silent } else { Verdict::Well };
         }
-        if !seen.streams && is_over(self.busy_at, self.idle_timeout) {
+        if !sample.streams && has_elapsed(self.busy_at, self.idle_timeout) {
             return Verdict::Idle;
         }
-        if is_over(self.heard_at, self.keepalive_interval) {
+        if has_elapsed(self.heard_at, self.keepalive_interval) {
             self.pinged_at = Some(now);
             return Verdict::Ping;
         }
         Verdict::Well
     }
 
-    /// Whether `resets` so far are more than a client in its right mind needs.
+    /// Whether the total number of `resets` so far exceeds the allowed burst and rate.
     pub fn is_flooded(&mut self, now: Instant, resets: u64) -> bool {
         self.resets.is_over(now, resets)
     }
 
-    /// Whether a connection that has received `read_bytes` so far is held up by its `window`.
+    /// Whether a connection that has received `read_bytes` so far is limited by its `window`.
     pub fn wants_window(&mut self, now: Instant, read_bytes: u64, window: u32) -> bool {
         let (bytes, at) = self.window_mark;
         if read_bytes - bytes < u64::from(window) {
@@ -135,13 +136,13 @@ impl ConnectionHealth {
         now.duration_since(at) < WINDOW_TIME
     }
 
-    /// Whether it is time to ask `wants_window`: cheap, without a clock.
-    pub fn window_is_through(&self, read_bytes: u64, window: u32) -> bool {
+    /// Whether a whole window has arrived since `wants_window` last evaluated one. Cheap, and needs no clock.
+    pub fn window_is_through/*=>is_window_consumed*/(&self, read_bytes: u64, window: u32) -> bool {
         read_bytes - self.window_mark.0 >= u64::from(window)
     }
 }
 
-/// Lets a burst through, and a steady rate after it.
+/// A token bucket.
 #[derive(Debug)]
 struct Bucket {
     burst: f64,
@@ -158,7 +159,7 @@ impl Bucket {
         Bucket { burst, per_second, left: burst, seen: 0, at: now }
     }
 
-    fn is_over(&mut self, now: Instant, total: u64) -> bool {
+    fn is_over/*=>is_exceeded*/(&mut self, now: Instant, total: u64) -> bool {
         let gained = now.duration_since(self.at).as_secs_f64() * self.per_second;
         self.left = (self.left + gained).min(self.burst) - (total - self.seen) as f64;
         (self.seen, self.at) = (total, now);
@@ -183,20 +184,20 @@ mod tests {
         }
     }
 
-    /// Looks every five seconds and returns when something else than `Well` was said, and what.
+    /// Checks every five seconds, and returns the time and the first verdict other than `Healthy`.
     fn until(health: &mut ConnectionHealth, from: Instant, mut seen: impl FnMut(u64) -> Seen) -> (u64, Verdict) {
         for seconds in (5..).step_by(5) {
             let verdict = health.look(from + Duration::from_secs(seconds), seen(seconds));
             if verdict != Verdict::Well {
                 return (seconds, verdict);
             }
-            assert!(seconds < 1000, "nothing was ever said");
+            assert!(seconds < 1000, "the connection stays healthy");
         }
         unreachable!("the loop returns")
     }
 
     #[test]
-    fn a_quiet_client_is_pinged_and_then_given_up() {
+    fn a_quiet_client_is_pinged_and_then_times_out() {
         let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         assert_eq!(health.period(), 5 * SECOND);
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_streams_is_let_go() {
+    fn a_client_without_streams_becomes_idle() {
         let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         let pings = |seconds| Seen { read_bytes: seconds, ..Seen::default() };
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn resets_are_borne_up_to_a_rate() {
+    fn resets_are_tolerated_up_to_a_rate() {
         let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         assert!(!health.is_flooded(now, 10));

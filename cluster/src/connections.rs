@@ -1,5 +1,7 @@
-//! Connections of clients, by the namespace that each counts for. Every request names its own namespace, so a connection has none before
-//! it is used: it counts for that of its first request, until it ends.
+//! Counts client connections per namespace, for quotas.
+//!
+//! Every request names its own namespace, so a connection counts towards the namespace of its first request, until it
+//! is closed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -11,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub struct Connections(Arc<Mutex<BTreeMap<Arc<str>, u64>>>);
 
 impl Connections {
-    /// One more. It counts for nothing yet.
+    /// Registers a connection. It does not count towards any namespace yet.
     pub fn open(&self) -> Connection {
         Connection(Arc::new(Open { all: self.clone(), namespace: OnceLock::new() }))
     }
@@ -26,12 +28,12 @@ impl Connections {
     }
 }
 
-/// A connection that is open. Dropped, it counts no more.
+/// An open connection. It stops counting when it is dropped.
 #[derive(Debug)]
 pub struct Connection(Arc<Open>);
 
 impl Connection {
-    /// What its requests know of it.
+    /// Returns the handle that the connection's requests carry.
     pub fn via(&self) -> Via {
         Via(Arc::downgrade(&self.0))
     }
@@ -56,9 +58,10 @@ impl Drop for Open {
     }
 }
 
-/// The connection that a request came over: none if a node makes it, or if the connection has ended. Cheap to clone.
+/// A weak handle to a request's connection. Empty for a node's own requests, and after the connection is closed. Cheap
+/// to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Via(Weak<Open>);
+pub struct Via/*=>ConnectionHandle*/(Weak<Open>);
 
 impl Via {
     /// Whether there is a connection that counts for no namespace yet.
@@ -71,7 +74,8 @@ impl Via {
         self.0.upgrade().map(|open| open.all.clone())
     }
 
-    /// Has a new connection count for a namespace. False if `max` others do already: it stays new then.
+    /// Counts a new connection towards a namespace. Returns false if `max` others already count, and the connection
+    /// then stays new.
     pub fn count_for(&self, namespace: &str, max: u64) -> bool {
         let Some(open) = self.0.upgrade() else { return true };
         let mut counts = open.all.lock();
@@ -111,7 +115,7 @@ mod tests {
         assert!(other.via().count_for("bank", 1), "each namespace has its own");
         let of_first = first.via();
         drop(first);
-        assert!(!of_first.is_new() && of_first.count_for("shop", 0), "what its requests still do counts for nothing");
+        assert!(!of_first.is_new() && of_first.count_for("shop", 0), "requests of a closed connection do not count");
         assert!(second.via().count_for("shop", 1), "the first one has ended");
         drop((second, other));
         assert!(all.lock().is_empty());

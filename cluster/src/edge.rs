@@ -1,6 +1,8 @@
-//! Edge nodes, of which there may be many. They take no part in gossip: each follows one other node, which tells it of the
-//! cluster and sees when it is gone, and the registry tells everybody whom it follows. One that still holds replicas, because it was
-//! no edge node before, gossips as the others do.
+//! Membership of edge nodes, which hold no replicas and can be numerous.
+//!
+//! Edge nodes do not gossip. Each follows one other node, which sends it the cluster's state and detects its loss. The
+//! registry records which node each follows. An edge node that still holds replicas from an earlier role gossips like
+//! any other node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,11 +15,11 @@ use crate::ids::{Epoch, Generation, NodeId, ShardId};
 use crate::registry::{State, gossips, is_present};
 use crate::view::{ClusterView, Member, MemberState, Owner};
 
-/// An edge node that has lost the node that it follows has so long to turn to another one.
+/// How long an edge node has to find another node to follow before it is reported as lost.
 const MISSED_MAX: Duration = Duration::from_secs(3);
 
-/// Whom this edge node is to follow, another one at each `turn`. Each of the other nodes gets its share of the edge nodes, by
-/// rendezvous hashing; those that are drained come last. `None`: it knows nobody who is there.
+/// Chooses the node that this edge node follows, and a different one for each `turn`. Rendezvous hashing spreads the
+/// edge nodes evenly, and draining nodes come last. Returns `None` if no node is usable.
 pub fn source(view: &ClusterView, turn: usize) -> Option<NodeId> {
     let fits = |node: &&NodeRecord| !node.edge && view.usable(NodeId(node.id));
     let mut nodes: Vec<&NodeRecord> = view.registry.nodes().filter(fits).collect();
@@ -25,19 +27,20 @@ pub fn source(view: &ClusterView, turn: usize) -> Option<NodeId> {
     (!nodes.is_empty()).then(|| NodeId(nodes[turn % nodes.len()].id))
 }
 
-/// All members of the cluster: those that gossip has `met`, those that an edge node was `told` of, and those that take no part in
-/// gossip, of which the registry says whether they are there.
+/// Merges all members of the cluster: those known from gossip (`met`), those that the followed node has `reported`, and
+/// non-gossiping nodes, whose presence the registry records.
 pub fn members(
     met: &BTreeMap<NodeId, Member>,
-    told: &BTreeMap<NodeId, Member>,
+    reported: &BTreeMap<NodeId, Member>,
     registry: &State,
 ) -> BTreeMap<NodeId, Member> {
     let mut members = met.clone();
-    for member in told.values() {
+    for member in reported.values() {
         members.entry(member.id).or_insert_with(|| member.clone());
     }
     for node in registry.nodes().filter(|node| !gossips(node)) {
-        // It may have taken part before, and then gossip remembers its end. Of itself it knows more.
+        // Gossip may remember the node as down or left from an earlier role, so the registry overrides every state
+        // except alive.
         let known = members.get(&NodeId(node.id)).map(|member| member.state);
         if known != Some(MemberState::Alive) {
             members.insert(NodeId(node.id), registered(node));
@@ -62,7 +65,8 @@ fn registered(node: &NodeRecord) -> Member {
     }
 }
 
-/// What edge nodes are told by the node that they follow, beside the registry. A suspect node may only be out of its reach.
+/// Returns the state that a node sends to the edge nodes that follow it, in addition to the registry. Suspect nodes are
+/// reported as alive, because an edge node may still reach them.
 pub fn news(view: &ClusterView) -> WatchNews {
     let node = |member: &Member| NodeNews {
         id: member.id.0,
@@ -84,8 +88,8 @@ pub fn news(view: &ClusterView) -> WatchNews {
     WatchNews { nodes: others.map(node).collect(), owned: owned.collect(), registry_leader }
 }
 
-/// The nodes and the owners that such news tell of.
-pub fn told(news: WatchNews) -> (BTreeMap<NodeId, Member>, Vec<(ShardId, Owner)>) {
+/// Extracts the members and the shard leaders from a `WatchNews`.
+pub fn told/*=>parse_news*/(news: WatchNews) -> (BTreeMap<NodeId, Member>, Vec<(ShardId, Owner)>) {
     let member = |node: NodeNews| Member {
         id: NodeId(node.id),
         name: node.name,
@@ -107,15 +111,15 @@ pub fn told(news: WatchNews) -> (BTreeMap<NodeId, Member>, Vec<(ShardId, Owner)>
     (members.collect(), news.owned.into_iter().map(owner).collect())
 }
 
-/// Edge nodes that do not follow whom the registry says, and since when.
+/// Tracks since when edge nodes have been missing from the node that the registry lists for them.
 #[derive(Debug, Default)]
-pub struct Missed {
+pub struct Missed/*=>MissingEdges*/ {
     since: BTreeMap<NodeId, Instant>,
 }
 
 impl Missed {
-    /// What the registry is to be told of edge nodes that are gone. A node speaks for those that follow it, which are `followers`
-    /// now; the one that `leads` the registry also for those whose own is gone.
+    /// Returns the commands that report lost edge nodes. A node reports those that should follow it and are not among
+    /// `followers` or are unusable. If it `leads` the registry, it also reports those whose followed node is gone.
     pub fn gone(
         &mut self,
         now: Instant,
@@ -138,7 +142,7 @@ impl Missed {
             }
             let since = known.get(&id).copied().unwrap_or(now);
             self.since.insert(id, since);
-            // One that is known to be dead turns to nobody.
+            // A node that is known to be dead will not follow another, so there is no need to wait.
             if (is_mine && view.down(id)) || now.saturating_duration_since(since) >= MISSED_MAX {
                 lost.entry(followed.0).or_default().push(id.0);
             }

@@ -1,4 +1,6 @@
-//! Who stands for election when a group has lost its leader.
+//! Chooses the replica that campaigns when a Raft group has lost its leader.
+//!
+//! Every survivor runs [`candidate`] on the same information, so that only one campaigns and votes are not split.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -6,32 +8,32 @@ use std::collections::BTreeSet;
 use crate::ids::{LogPosition, NodeId};
 use crate::quorum::is_quorum;
 
-/// The survivor that should stand has this many tries before another does.
+/// The number of attempts that a candidate gets before the next one campaigns.
 const TRIES_PER_CANDIDATE: u32 = 4;
 
-/// A replica that has no leader, in the order in which they should win.
+/// A replica without a leader. The field order makes the better candidate compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Survivor {
-    /// It knows that it is a voter. One that has not heard of that yet grants its vote, but does not stand.
-    pub may_stand: bool,
-    /// Its node does not stop: one that does would have to hand over at once.
+    /// Whether it knows that it is a voter. One that does not know yet grants its vote, but does not campaign.
+    pub may_stand/*=>may_campaign*/: bool,
+    /// False if its node is shutting down, and would have to transfer leadership immediately.
     pub stays: bool,
     /// Its last entry.
     pub last: Option<LogPosition>,
-    /// Which it is; breaks ties.
+    /// Its replica ID, which breaks ties.
     pub replica: u64,
-    /// Where it is.
     pub node: NodeId,
 }
 
-/// The node that stands: the best of those that a quorum would vote for, and if it does not win in some tries, the next of them.
-/// `None` if nobody could win. Who cannot win never stands: its terms would run ahead of the one that can, and keep it from winning.
+/// Returns the node that should campaign: the best of those that a quorum would vote for, and the next of them after
+/// every few attempts. Returns `None` if none can win. A replica that cannot win never campaigns, because its rising
+/// terms would disrupt one that can.
 ///
-/// `voters`: as the asking replica knows them; see [`is_quorum`]. `tries`: how often this was asked since the leader was lost. All
-/// survivors come to the same answer if they know the same.
+/// `voters` is the membership as the calling replica knows it; see [`is_quorum`]. `tries` counts the calls since the
+/// leader was lost. Survivors with the same inputs choose the same node.
 pub fn candidate(survivors: &[Survivor], voters: &[BTreeSet<u64>], tries: u32) -> Option<NodeId> {
     let wins = |one: &&Survivor| {
-        // Nobody votes for a log that ends before its own.
+        // A replica does not vote for a log that ends before its own.
         let grants = |replica| survivors.iter().any(|voter| voter.replica == replica && voter.last <= one.last);
         one.may_stand && voters.iter().any(|set| set.contains(&one.replica)) && is_quorum(voters, grants)
     };
@@ -57,7 +59,7 @@ mod tests {
         }
     }
 
-    /// Who stands in the first three turns; 0 is nobody.
+    /// Returns the candidate of each of the first three turns, or 0 for none.
     fn turns(survivors: &[Survivor], voters: &[BTreeSet<u64>]) -> [u64; 3] {
         [0, 1, 2].map(|turn| candidate(survivors, voters, turn * TRIES_PER_CANDIDATE).map_or(0, |node| node.0))
     }
@@ -74,7 +76,7 @@ mod tests {
         assert_eq!(turns(&[survivor(1, None, true)], &[[1].into()]), [1, 1, 1], "alone");
     }
 
-    /// 4 is to take the place of 3, which is gone. The leader, 1, has told nobody yet that it votes.
+    /// Replica 4 is replacing 3, which is down. Leader 1 has not yet replicated the joint membership.
     #[test]
     fn replicas_that_know_other_voters_agree_on_the_one_who_can_win() {
         let learner = Survivor { may_stand: false, ..survivor(4, Some((2, 8)), true) };
@@ -94,9 +96,9 @@ mod tests {
     }
 
     proptest! {
-        /// Against an election by Raft's rule: each voter compares the candidate's log with its own.
+        /// Compares with Raft's rule, by which each voter compares the candidate's log with its own.
         #[test]
-        fn all_who_would_win_have_their_turn_and_nobody_else(
+        fn exactly_the_possible_winners_get_a_turn(
             logs in proptest::collection::vec((proptest::option::of((1..4u64, 0..4u64)), any::<bool>()), 1..8),
             voters in proptest::collection::vec(proptest::collection::btree_set(1..9u64, 1..6), 1..3),
             first in 0..8usize,

@@ -1,4 +1,4 @@
-//! Errors as nodes answer them: a code, what its row in the one table allows, and what is known beside.
+//! Constructors for the errors that nodes return. The table of error codes supplies each error's retry advice.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ pub fn error(code: ErrorCode, message: impl Into<String>) -> Error {
     Error { code: code.into(), message: message.into(), retry: row_of(code).retry.into(), ..Error::default() }
 }
 
-/// An error of a limit: TOO_LARGE, OVERLOADED, or OUTCOME_UNKNOWN of an answer that is over it. `limit`: its key in the
-/// configuration, or its name in lower case; `max`: its value.
+/// An error for an exceeded limit: TOO_LARGE, OVERLOADED, or OUTCOME_UNKNOWN for an oversized response. `limit` is the
+/// configuration key or the limit's name in lower case, and `max` is its value.
 pub fn over(code: ErrorCode, limit: impl Into<String>, max: u64, message: impl Into<String>) -> Error {
     Error { limit: limit.into(), limit_max: max, ..error(code, message) }
 }
@@ -30,12 +30,12 @@ pub fn not_owner(owner: Option<NodeId>, message: impl Into<String>) -> Error {
 }
 
 /// OUTCOME_UNKNOWN of a batch: it was sent or proposed, and whether it took effect is not known.
-pub fn outcome_unknown(what: &str) -> Error {
-    error(ErrorCode::OutcomeUnknown, format!("the batch may or may not be stored: {what}"))
+pub fn outcome_unknown(cause: &str) -> Error {
+    error(ErrorCode::OutcomeUnknown, format!("the batch may or may not be stored: {cause}"))
 }
 
-/// The type of the TApplicationException that a code travels as over Thrift. Few clients look at it: the message begins with
-/// the code's name.
+/// The `TApplicationException` type of an error code. Few clients inspect it, so the message also starts with the
+/// code's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 #[repr(i32)]
@@ -45,7 +45,7 @@ pub enum Thrift {
     ProtocolError = 7,
 }
 
-/// How Thrift says a code.
+/// Maps an error code to its Thrift exception type.
 pub fn thrift_of(code: ErrorCode) -> Thrift {
     match code {
         ErrorCode::UnknownService => Thrift::UnknownMethod,

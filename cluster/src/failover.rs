@@ -1,5 +1,8 @@
-//! What follows when leaders are lost: whose death concerns the groups here, and when this node asks who should stand for
-//! election. Who stands is for `election` to say.
+//! Failover timing: which peer deaths affect this node's Raft groups, and when it polls the survivors of a leaderless
+//! group.
+//!
+//! [`Deaths`] turns peer status changes into lost leaders. [`Elections`] schedules the polls, and [`crate::election`]
+//! chooses the candidate from their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,33 +13,33 @@ use crate::election::{Survivor, candidate};
 use crate::ids::{Generation, NodeId, RaftGroup};
 use crate::link::Verdict;
 
-/// A group that nobody is known to have lost gets this long to show its leader: an election may be under way, and a
-/// leader may be about to be heard.
+/// How long a leaderless group waits before the first poll if its leader is not known to be dead. An election may be in
+/// progress, or a heartbeat about to arrive.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
-/// Tries in quick succession; what a group needs then will not come by haste, for example the rest of its majority.
+/// The number of fast attempts. After that the group probably lacks a quorum, and polling quickly does not help.
 const QUICK_TRIES: u32 = 40;
-/// Between two quick tries, beside the time that the last one took: 50 to 100 ms.
+/// The pause between fast attempts, in addition to the duration of the last one: 50 to 100 ms.
 const QUICK: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_millis(100));
-/// Between later ones: 1 to 2 s.
+/// The pause between later attempts: 1 to 2 s.
 const SLOW: Backoff = Backoff::doubling(Duration::from_secs(2), Duration::from_secs(2));
 
-/// What a change of a link's verdict means for the groups that its peer leads.
+/// The effect of a peer's status change on the groups that it leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// This start of the node is over: its lease binds no voter any longer, and its groups elect anew.
+    /// This start of the node has ended. Its leader leases do not bind voters any more, and its groups hold elections.
     Lost(NodeId, Generation),
-    /// The same start answers after all: its lease binds again.
+    /// The same start is responding again, so its leases bind again.
     Back(NodeId),
 }
 
-/// Follows the links' verdicts.
+/// Tracks the status of each peer.
 #[derive(Debug, Default)]
 pub struct Deaths {
     known: BTreeMap<NodeId, (Generation, Verdict)>,
 }
 
 impl Deaths {
-    /// Takes in what the links say now, and tells what has changed since the last call.
+    /// Takes the current status of each peer, and returns the changes since the last call.
     pub fn follow(&mut self, verdicts: &BTreeMap<NodeId, (Generation, Verdict)>) -> Vec<Change> {
         let mut changes = Vec::new();
         for (&node, &(generation, verdict)) in verdicts {
@@ -44,7 +47,7 @@ impl Deaths {
             let was_dead = before == Some((generation, Verdict::Dead));
             match verdict {
                 Verdict::Dead if !was_dead => changes.push(Change::Lost(node, generation)),
-                // Nobody saw the last start end, but there is a later one.
+                // The previous start's death was not detected, but there is a newer start.
                 _ if before.is_some_and(|(last, _)| last < generation) => {
                     changes.push(Change::Lost(node, Generation(generation.0 - 1)));
                 }
@@ -56,29 +59,29 @@ impl Deaths {
     }
 }
 
-/// What has happened.
+/// An input to [`Elections::handle`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The groups in which this node votes and that have no leader now, and whether theirs is known to be dead.
+    /// The leaderless groups in which this node votes, each with whether its leader is known to be dead.
     Leaderless(Vec<(RaftGroup, bool)>),
-    /// A node is dead. Whoever knows no leader may have lost its own, and fewer peers need to be asked.
+    /// A node has died. Any leaderless group may have lost its leader and has fewer peers to poll, so all are polled
+    /// immediately.
     Death,
-    /// The survivors of a group have been asked where their logs end.
-    Asked {
-        /// Which.
+    /// A poll for the survivors' log positions has completed.
+    Asked/*=>Polled*/ {
         group: RaftGroup,
-        /// Those that have answered and have no leader, this node's replica among them.
+        /// The leaderless replicas that responded, including this node's.
         survivors: Vec<Survivor>,
-        /// Those that vote, the dead included: two sets while they are being changed.
+        /// The voters, including dead ones. There are two sets during a membership change.
         voters: Vec<BTreeSet<u64>>,
-        /// How long the answers took.
+        /// The duration of the poll.
         took: Duration,
         /// A random number from 0 to 1.
         roll: f64,
     },
 }
 
-/// The groups without a leader, and when their survivors are asked next.
+/// The leaderless groups, and when each is polled next.
 #[derive(Debug)]
 pub struct Elections {
     me: NodeId,
@@ -92,12 +95,12 @@ struct Orphan {
 }
 
 impl Elections {
-    /// For the replicas of the node `me`.
+    /// Creates the state for the replicas of node `me`.
     pub fn new(me: NodeId) -> Elections {
         Elections { me, orphans: BTreeMap::new() }
     }
 
-    /// Takes in what has happened; `effects` gets the groups in which this node is to stand for election at once.
+    /// Processes one input. Appends to `effects` the groups in which this node must campaign immediately.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<RaftGroup>) {
         match input {
             Input::Leaderless(groups) => {
@@ -120,7 +123,7 @@ impl Elections {
         }
     }
 
-    /// When the survivors of all of them are to be asked.
+    /// Returns when the next poll is due. It covers all leaderless groups.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.orphans.values().map(|orphan| orphan.due).min()
     }

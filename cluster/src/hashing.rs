@@ -1,4 +1,6 @@
-//! Where keys and partitions go. Published with vectors in docs/reference/client-protocol.md; never changed once released.
+//! Maps keys to partitions, and partitions to shards.
+//!
+//! These functions must never change. Their test vectors are published in docs/reference/client-protocol.md.
 
 pub use weft_batch::hashing::{partition_of, partition_with};
 use weft_proto::internal::v1::TopicRecord;
@@ -55,7 +57,7 @@ mod tests {
     ];
 
     #[test]
-    fn keys_go_where_the_vectors_say() {
+    fn keys_match_the_published_vectors() {
         for (key, hash, partitions) in KEYS {
             assert_eq!(xxh3_64(key), hash, "{key:?}");
             assert_eq!([1, 2, 8, 12, 64, 1024].map(|count| partition_of(key, count)), partitions, "{key:?}");
@@ -63,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_go_where_the_vectors_say() {
+    fn partitions_match_the_published_vectors() {
         for (topic, index, shards) in PARTITIONS {
             let partition = PartitionId { topic: TopicId(topic), index };
             assert_eq!([1, 2, 64, 256, 1024].map(|count| shard_of(partition, count).0), shards, "{partition}");

@@ -1,4 +1,4 @@
-//! Newtypes for every id, offset and epoch, so that none is taken for another.
+//! Newtypes for IDs, offsets and epochs, so that they cannot be confused.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ macro_rules! id {
 }
 
 id!(
-    /// A node: the random store id of its data folder. Never 0. A folder made anew is a new node.
+    /// A node: the random store ID of its data directory. Never 0. A new directory is a new node.
     NodeId(u64), "{:016x}"
 );
 id!(
@@ -53,7 +53,7 @@ id!(
     InstanceId(u64), "i{}"
 );
 id!(
-    /// The place of an event in its partition, dense from 0.
+    /// The position of an event in its partition, assigned consecutively from 0.
     Offset(u64), "{}"
 );
 id!(
@@ -61,7 +61,7 @@ id!(
     Epoch(u64), "e{}"
 );
 id!(
-    /// Grows at each start of a node.
+    /// Increases with each start of a node.
     Generation(u64), "{}"
 );
 id!(
@@ -69,18 +69,18 @@ id!(
     Millis(i64), "{}"
 );
 
-/// One start of a node's process on its data folder.
+/// One start of a node's process on its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Start {
-    /// Raised in the folder before anything else is done with it.
+    /// Incremented in the directory before anything else uses it.
     pub generation: Generation,
-    /// Drawn at the start; 0: not known.
+    /// Chosen randomly at the start. 0 means unknown.
     pub id: u64,
 }
 
 impl Start {
-    /// Whether a process of this start runs on an older copy of the folder that a process of start `known` has run on.
-    /// Each start raises the folder's generation, so another start of the same generation is one on a copy, too.
+    /// Whether this start runs on an older copy of the data directory than the start `known` did. Every start
+    /// increments the generation, so a different start with the same generation is on a copy too.
     pub fn is_old(self, known: Start) -> bool {
         let other = self.id != known.id && self.id != 0 && known.id != 0;
         self.generation < known.generation || (self.generation == known.generation && other)
@@ -117,7 +117,7 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// A place in a Raft log.
+/// A position in a Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct LogPosition {
     /// The term of the entry.

@@ -1,55 +1,56 @@
-//! Whether a pooled connection to an instance is good for calls. An instance that is gone without a word (its machine, or
-//! something on the way, has lost all state) is found by asking; one that was told of many calls given up would end the
-//! connection with all others.
+//! Decides whether a pooled connection to an instance can still be used.
 //!
-//! Silence is counted in looks, not in time: a node that was held up itself has not looked meanwhile.
+//! An instance that vanishes silently, because its machine or a middlebox lost its state, is detected by pings. A
+//! connection with many reset calls is drained before the server closes it along with all its other calls.
+//!
+//! Silence is counted in checks rather than in time, so that a stall of this node does not count against the instance.
 
 use std::time::{Duration, Instant};
 
-/// Looks in one interval: each limit holds with half of it as error.
-const LOOKS_PER_INTERVAL: u32 = 2;
-/// A connection on which so many calls were given up takes no new ones: servers count them, too, and end the connection with
-/// all other calls (netty from 200 in 30 seconds on, Envoy from half of 500, Node.js from 1,000).
+/// Checks per keepalive interval. Each timeout is therefore accurate to half an interval.
+const LOOKS_PER_INTERVAL/*=>CHECKS_PER_INTERVAL*/: u32 = 2;
+/// A connection with this many reset calls takes no new ones. Servers count resets too, and close the connection with
+/// all its calls: Netty from 200 in 30 seconds, Envoy from half of 500, and Node.js from 1,000.
 pub const RESETS_MAX: usize = 100;
 
-/// What has happened.
+/// An input to [`Keepalive::handle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The regular look, at the deadline: so many bytes have come so far.
-    Look {
-        /// Over the whole connection, since it was opened.
+    /// The periodic check, at [`Keepalive::next_deadline`].
+    Look/*=>Check*/ {
+        /// Bytes received since the connection was opened.
         read_bytes: u64,
     },
-    /// The instance was told of so many more calls that were given up.
+    /// This many more calls were reset.
     Reset(usize),
 }
 
-/// What is to be done.
+/// An action for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask the instance for a sign of life.
-    Ask,
-    /// Let new calls go over other connections. Said once.
+    /// Ping the instance.
+    Ask/*=>Ping*/,
+    /// Send new calls over other connections. Emitted once.
     Drain,
-    /// Close it: the instance has said nothing for too long. Its calls end.
+    /// Close the connection and fail its calls: the instance has been silent for too long.
     Close,
 }
 
-/// The watch over one connection.
+/// The keepalive state of one connection.
 #[derive(Debug)]
 pub struct Keepalive {
     period: Duration,
-    look_at: Instant,
-    looks_max: u32,
+    look_at/*=>check_at*/: Instant,
+    looks_max/*=>silent_checks_max*/: u32,
     read_bytes: u64,
-    quiet_looks: u32,
+    quiet_looks/*=>silent_checks*/: u32,
     resets: usize,
     draining: bool,
 }
 
 impl Keepalive {
-    /// A connection that is up. An instance that says nothing is asked after `interval`, gets no new calls after two, and is
-    /// given up after `timeout`.
+    /// Starts monitoring a connection. A silent instance is pinged after `interval`, gets no new calls after twice
+    /// that, and is disconnected after `timeout`.
     pub fn new(now: Instant, interval: Duration, timeout: Duration) -> Keepalive {
         let period = interval / LOOKS_PER_INTERVAL;
         let looks_max = timeout.as_nanos().div_ceil(period.as_nanos().max(1));
@@ -64,7 +65,7 @@ impl Keepalive {
         }
     }
 
-    /// Takes in what has happened and says what is to be done.
+    /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Look { read_bytes } => self.look(now, read_bytes, effects),
@@ -77,12 +78,12 @@ impl Keepalive {
         }
     }
 
-    /// When the next `Input::Look` is due.
+    /// When the next `Input::Check` is due.
     pub fn next_deadline(&self) -> Instant {
         self.look_at
     }
 
-    fn look(&mut self, now: Instant, read_bytes: u64, effects: &mut Vec<Effect>) {
+    fn look/*=>check*/(&mut self, now: Instant, read_bytes: u64, effects: &mut Vec<Effect>) {
         self.look_at = now + self.period;
         if std::mem::replace(&mut self.read_bytes, read_bytes) != read_bytes {
             self.quiet_looks = 0;
@@ -110,7 +111,7 @@ mod tests {
     use super::Input::{Look, Reset};
     use super::*;
 
-    /// Plays a table of what happens and what is to be done, with a look each second.
+    /// Runs a table of inputs and expected effects, with one check per second.
     fn play(table: &[(Input, &[Effect])]) {
         let start = crate::origin();
         let mut keepalive = Keepalive::new(start, Duration::from_secs(2), Duration::from_secs(5));
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_nothing_is_asked_then_left_out_then_given_up() {
+    fn a_silent_connection_is_pinged_then_drained_then_closed() {
         let look = |read_bytes| Look { read_bytes };
         play(&[
             (look(1), &[]),
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn many_calls_given_up_leave_a_connection_to_those_that_are_on_it() {
+    fn many_resets_drain_a_connection() {
         play(&[
             (Reset(RESETS_MAX - 1), &[]),
             (Look { read_bytes: 7 }, &[]),

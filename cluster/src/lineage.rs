@@ -1,4 +1,4 @@
-//! The starts that a data directory has been through, by which peers tell the directory from an old copy of it.
+//! The starts that a data directory has been through, by which peers distinguish the directory from an old copy of it.
 //!
 //! A generation cannot do that alone, because a copy overtakes the original if it is started often enough. Each start therefore has
 //! a random ID. A directory that does not list a start which a peer has seen was copied before that start.

@@ -1,38 +1,39 @@
-//! Liveness of the node at the other end of a link: when it is pinged, when it is suspect, and when it is dead.
+//! Failure detection on a link (a peer connection): when the peer is pinged, suspect, or dead.
 //!
-//! Silence is pinged, which QUIC itself acknowledges, and silence that lasts makes the peer suspect. Where there is doubt (its
-//! tripwire has closed, or another node holds it for dead) the peer is probed: it has to answer itself, and at once. A node
-//! that stood still holds nothing against its peers: what they said meanwhile is still to be read.
+//! A silent peer gets pings that QUIC itself acknowledges, and becomes suspect if the silence lasts. If there is
+//! evidence of death (its TCP liveness connection closed, or another node declared it dead), it is probed: its process
+//! must respond immediately, or it is dead. A stall of this node never counts against a peer, whose packets may still
+//! be waiting to be read.
 
 use std::time::{Duration, Instant};
 
 use crate::ids::Generation;
 
-/// Pings of a probe.
+/// The number of pings in a probe.
 const PROBE_PINGS: u32 = 3;
-/// Between them, and the least wait after the last.
+/// The time between a probe's pings, and the minimum wait after the last.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Turns that may be missed before this node holds itself, not the peer, for the silent one.
+/// If checks are this many periods apart, this node has stalled, and the silence is not the peer's fault.
 const STALL_TURNS: u32 = 3;
-/// Looks come together with those at other links, and some a little early: one that is so small a part of a turn early counts as
-/// the one that is due.
+/// All links are checked together, so some checks are slightly early. Timeouts tolerate one part in this many of a
+/// period.
 const EARLY_PART: u32 = 10;
-/// A retired link ends when nothing has run on it for so long.
+/// A retired link is closed once it has been idle for this long.
 const RETIRED_LINGER: Duration = Duration::from_secs(1);
 
-/// What a link alone can say of a peer: reversible, this node's own view.
+/// A peer's status according to one link. It is local to this node, and reversible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Answers.
+    /// The peer is responding.
     Up,
     /// Silent for `link.suspect_after`: send nothing new there.
     Suspect,
-    /// The tripwire closed and pings stay unanswered, or a newer generation showed up.
+    /// The peer failed a probe, announced its shutdown, or has restarted.
     Dead,
 }
 
 impl Verdict {
-    /// What the end of the only link to a peer says about it. `dead`: it was held for dead before.
+    /// Returns a peer's status after its only link has closed. `dead` is whether it was already declared dead.
     pub fn after(end: End, dead: bool) -> Verdict {
         match end {
             End::Stopped | End::Reset => Verdict::Dead,
@@ -41,59 +42,61 @@ impl Verdict {
         }
     }
 
-    /// Whether it changes what is `known` of a peer: nobody is judged by a start that is over.
+    /// Whether this status changes the `known` one. A status of an earlier generation never does.
     pub fn is_news(self, generation: Generation, known: Option<(Generation, Verdict)>) -> bool {
         known.is_none_or(|(newest, verdict)| newest < generation || newest == generation && verdict != self)
     }
 }
 
-/// How a link has ended.
+/// How a link was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// The peer has said that it stops.
+pub enum End/*=>LinkEnd*/ {
+    /// The peer announced its shutdown.
     Stopped,
-    /// The peer does not know it. Only a process that has the secret of the peer's folder can say so: a later one.
+    /// A stateless reset. It needs the secret in the peer's data directory, so it proves that a later process is
+    /// running.
     Reset,
     /// In any other way.
     Lost,
 }
 
-/// What has happened.
+/// An input to [`Liveness::handle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// A look at the link, at the deadline or before.
-    Look(Sight),
-    /// The peer may be dead: another node holds it for that, or its tripwire has closed. `Look` at once.
+    /// The periodic check, at the deadline or earlier.
+    Look/*=>Check*/(Sight),
+    /// The peer may be dead: another node declared it so, or its TCP liveness connection closed. Follow with `Check`
+    /// immediately.
     Probe,
     /// The peer has answered the probe with this number.
     Answered(u64),
 }
 
-/// What there is to see of a link.
+/// A link's counters and state at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sight {
-    /// Datagrams that have come over it so far.
+pub struct Sight/*=>LinkSample*/ {
+    /// Datagrams received so far.
     pub datagrams: u64,
-    /// Its round trip, as measured.
+    /// The measured round-trip time.
     pub rtt: Duration,
-    /// It is out of use: what is to be thought of the peer is not said here.
+    /// Whether the link is retired. A retired link does not determine the peer's status.
     pub retired: bool,
-    /// Nothing runs on it.
+    /// Whether the link has no traffic.
     pub idle: bool,
-    /// Nothing on it waits for the peer.
+    /// Whether no request is waiting for the peer.
     pub calm: bool,
 }
 
-/// What is to be done.
+/// An action for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a ping that only its receipt by QUIC answers.
+    /// Send a ping that only QUIC acknowledges.
     Ping,
     /// Send a ping that the peer must answer with this number.
     Probe(u64),
-    /// This is to be thought of the peer now.
+    /// Set the peer's status.
     SetVerdict(Verdict),
-    /// Take the link out of use, here and at the peer.
+    /// Stop using the link for new traffic, at both ends.
     Retire,
     /// Close the link.
     Close(Because),
@@ -101,33 +104,33 @@ pub enum Effect {
 
 /// Why a link is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Because {
+pub enum Because/*=>CloseReason*/ {
     /// No ping of a probe was answered.
     Dead,
-    /// It is out of use, and nothing is left on it.
+    /// The link is retired and idle.
     Retired,
 }
 
-/// The watch over one link.
+/// The failure detector of one link.
 #[derive(Debug)]
 pub struct Liveness {
     turn: Duration,
     ping_after: Duration,
     suspect_after: Duration,
-    /// The link is there on demand: out of use once nothing has run on it for so long.
+    /// For an on-demand link, the idle time after which it is retired.
     unused_after: Option<Duration>,
-    /// So many times as long may the peer be silent while nothing waits for it.
+    /// The factor by which timeouts are stretched while no request waits for the peer.
     calm_pace: u32,
-    /// The same as of the last look.
+    /// The factor in effect at the last check.
     pace: u32,
-    heard_at: Instant,
+    heard_at/*=>received_at*/: Instant,
     pinged_at: Instant,
-    looked_at: Instant,
+    looked_at/*=>checked_at*/: Instant,
     datagrams: u64,
     suspect: bool,
     retired: bool,
     idle_since: Option<Instant>,
-    /// What is thought of the peer comes from another link: what is heard here next is news.
+    /// The peer's status was set by another link, so the next datagram on this one must report `Up`.
     news: bool,
     probe: Option<Probe>,
     probes: u64,
@@ -141,7 +144,8 @@ struct Probe {
 }
 
 impl Liveness {
-    /// A link that is up. The peer is pinged when it was silent for `ping_after`, and suspect after `suspect_after`.
+    /// Starts monitoring a link. The peer is pinged after `ping_after` of silence, and is suspect after
+    /// `suspect_after`.
     pub fn new(now: Instant, ping_after: Duration, suspect_after: Duration, retired: bool) -> Liveness {
         Liveness {
             turn: ping_after / 2,
@@ -163,28 +167,28 @@ impl Liveness {
         }
     }
 
-    /// The same link, but there on demand: out of use once nothing has run on it for `unused_after`. While nothing on it waits
-    /// for the peer, that one may be silent `calm_pace` times as long, at least once.
+    /// Makes this an on-demand link, which is retired after being idle for `unused_after`. While no request waits for
+    /// the peer, timeouts are multiplied by `calm_pace`, which is at least 1.
     pub fn on_demand(self, unused_after: Duration, calm_pace: u32) -> Liveness {
         Liveness { unused_after: Some(unused_after), calm_pace: calm_pace.max(1), ..self }
     }
 
-    /// Takes in what has happened and says what is to be done.
+    /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
-            Input::Look(sight) => self.look(now, sight, effects),
+            Input::Look(sample) => self.look(now, sample, effects),
             Input::Probe => self.begin_probe(now),
             Input::Answered(number) => self.probe = self.probe.take().filter(|probe| probe.number != number),
         }
     }
 
-    /// When `Input::Look` is due, at the latest.
+    /// Returns the time by which `Input::Check` is needed.
     pub fn next_deadline(&self) -> Instant {
         let turn = self.looked_at + self.turn * self.pace;
         self.probe.as_ref().map_or(turn, |probe| probe.next_at.min(turn))
     }
 
-    /// Probes the peer, unless that is under way.
+    /// Starts a probe, unless one is in progress.
     fn begin_probe(&mut self, now: Instant) {
         if self.probe.is_none() {
             self.probes += 1;
@@ -192,28 +196,28 @@ impl Liveness {
         }
     }
 
-    fn look(&mut self, now: Instant, sight: Sight, effects: &mut Vec<Effect>) {
+    fn look/*=>check*/(&mut self, now: Instant, sample: Sight, effects: &mut Vec<Effect>) {
         if now > self.looked_at + self.turn * self.pace * STALL_TURNS {
-            // This node stood still: what the peer said meanwhile is still to be read.
+            // This node has stalled, and the peer's packets may not have been read yet.
             self.heard_at = now;
             if let Some(probe) = &mut self.probe {
                 (probe.sent, probe.next_at) = (0, now);
             }
         }
         self.looked_at = now;
-        let pace = if sight.calm && !sight.retired { self.calm_pace } else { 1 };
+        let pace = if sample.calm && !sample.retired { self.calm_pace } else { 1 };
         if std::mem::replace(&mut self.pace, pace) > pace {
-            // Something waits for the peer from now on: that it was silent before says nothing.
+            // The timeouts become shorter, so the earlier silence must not count against them.
             self.heard_at = now;
         }
-        let set = |verdict: Verdict| (!sight.retired).then_some(Effect::SetVerdict(verdict));
-        if sight.datagrams != self.datagrams {
-            (self.datagrams, self.heard_at) = (sight.datagrams, now);
+        let set = |verdict: Verdict| (!sample.retired).then_some(Effect::SetVerdict(verdict));
+        if sample.datagrams != self.datagrams {
+            (self.datagrams, self.heard_at) = (sample.datagrams, now);
             if std::mem::take(&mut self.suspect) | std::mem::take(&mut self.news) {
                 effects.extend(set(Verdict::Up));
             }
         }
-        match self.next_ping(now, sight.rtt) {
+        match self.next_ping(now, sample.rtt) {
             Some(Ping::Next(number)) => effects.push(Effect::Probe(number)),
             Some(Ping::Over) => {
                 effects.extend(set(Verdict::Dead));
@@ -231,7 +235,7 @@ impl Liveness {
             self.pinged_at = now;
             effects.push(Effect::Ping);
         }
-        self.retire(now, sight, effects);
+        self.retire(now, sample, effects);
     }
 
     fn next_ping(&mut self, now: Instant, rtt: Duration) -> Option<Ping> {
@@ -241,30 +245,30 @@ impl Liveness {
             return Some(Ping::Over);
         }
         probe.sent += 1;
-        // The last one gets the time that an answer takes.
+        // The last ping gets time for a response.
         let last = probe.sent == PROBE_PINGS;
         probe.next_at = now + if last { PROBE_INTERVAL.max(rtt * 2) } else { PROBE_INTERVAL };
         Some(Ping::Next(probe.number))
     }
 
-    fn retire(&mut self, now: Instant, sight: Sight, effects: &mut Vec<Effect>) {
-        // In use again, after another one that may have ended as dead: that is not true of this one if anything is heard on
-        // it from now on.
-        let was_retired = std::mem::replace(&mut self.retired, sight.retired);
-        self.news |= was_retired && !sight.retired;
-        if was_retired != sight.retired || !sight.idle {
+    fn retire(&mut self, now: Instant, sample: Sight, effects: &mut Vec<Effect>) {
+        // A link is reactivated after another has closed, possibly as dead. Any datagram on this one then disproves
+        // that.
+        let was_retired = std::mem::replace(&mut self.retired, sample.retired);
+        self.news |= was_retired && !sample.retired;
+        if was_retired != sample.retired || !sample.idle {
             self.idle_since = None;
         }
-        let after = if sight.retired { Some(RETIRED_LINGER) } else { self.unused_after };
-        if let Some(after) = after.filter(|_| sight.idle)
+        let after = if sample.retired { Some(RETIRED_LINGER) } else { self.unused_after };
+        if let Some(after) = after.filter(|_| sample.idle)
             && now - *self.idle_since.get_or_insert(now) >= after
         {
-            effects.push(if sight.retired { Effect::Close(Because::Retired) } else { Effect::Retire });
+            effects.push(if sample.retired { Effect::Close(Because::Retired) } else { Effect::Retire });
         }
     }
 }
 
-/// What a probe comes to.
+/// The next step of a probe.
 enum Ping {
     Next(u64),
     Over,
@@ -276,19 +280,19 @@ mod tests {
     use super::Verdict::{Dead, Suspect, Up};
     use super::*;
 
-    /// What happens in a row of a table.
+    /// The input in a row of a test table.
     enum Event {
-        /// So many datagrams have come.
+        /// A check, with this total of received datagrams.
         See(u64),
-        /// The same on a link that is retired, with or without anything that runs on it.
+        /// A check of a retired link, and whether it is idle.
         Retired(u64, bool),
-        Doubted,
+        Doubted/*=>ProbeRequested*/,
         Answered(u64),
     }
     use Event::{Answered, Doubted, Retired, See};
 
-    /// Plays a table of milliseconds, what happens then, and what is to be done.
-    fn play(what: &str, table: &[(u64, Event, &[Effect])]) {
+    /// Runs a table of times in milliseconds, inputs and expected effects.
+    fn play(case: &str, table: &[(u64, Event, &[Effect])]) {
         let start = crate::origin();
         let mut liveness = Liveness::new(start, Duration::from_millis(200), Duration::from_millis(600), false);
         for (ms, event, expected) in table {
@@ -303,7 +307,7 @@ mod tests {
             };
             let mut effects = Vec::new();
             liveness.handle(start + Duration::from_millis(*ms), input, &mut effects);
-            assert_eq!(effects, *expected, "{what}, after {ms} ms");
+            assert_eq!(effects, *expected, "{case}, after {ms} ms");
         }
     }
 
@@ -324,7 +328,7 @@ mod tests {
             ],
         );
         play(
-            "a look that is a little early counts",
+            "a check that is a little early counts",
             &[
                 (100, See(1), &[]),
                 (200, See(1), &[]),
@@ -336,7 +340,7 @@ mod tests {
             ],
         );
         play(
-            "a probe without answer is death in 60 ms, whatever else is heard",
+            "a probe without answer is death in 60 ms, even if other datagrams arrive",
             &[
                 (100, See(1), &[]),
                 (110, Doubted, &[]),
@@ -373,9 +377,9 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_link_says_nothing_and_ends_when_it_is_idle() {
+    fn a_retired_link_sets_no_status_and_closes_when_idle() {
         play(
-            "silence and death are said by the link in use",
+            "silence and death are reported by the link in use",
             &[
                 (100, Retired(1, false), &[]),
                 (300, Retired(1, false), &[Ping]),
@@ -403,7 +407,7 @@ mod tests {
             ],
         );
         play(
-            "in use again, it says up once it hears something",
+            "in use again, it reports up on the next datagram",
             &[
                 (100, Retired(1, false), &[]),
                 (200, See(2), &[]),
@@ -421,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn looks_are_due_twice_per_ping_and_with_each_ping_of_a_probe() {
+    fn checks_are_due_twice_per_ping_and_with_each_ping_of_a_probe() {
         let start = crate::origin();
         let ms = Duration::from_millis;
         let mut liveness = Liveness::new(start, ms(200), ms(600), false);
@@ -443,7 +447,7 @@ mod tests {
         let start = crate::origin();
         let ms = Duration::from_millis;
         let mut liveness = Liveness::new(start, ms(200), ms(600), false).on_demand(ms(6_000), 5);
-        // Looks whenever that is due, hears nothing, and tells how many pings were sent and what else was to be done when.
+        // Runs every due check on a silent link. Returns the number of pings, and the other effects with their times.
         let mut watch = |until: u64, retired, idle, calm| {
             let mut pings = 0;
             let mut others = Vec::new();
@@ -462,14 +466,14 @@ mod tests {
             (pings, others)
         };
         assert_eq!(watch(2_600, false, false, true), (2, vec![]), "only the registry's watch runs on it");
-        // From 3,100 on: what went before does not count.
+        // The shorter timeouts count from 3,100 ms.
         assert_eq!(watch(3_700, false, false, false), (3, vec![(3_700, SetVerdict(Suspect))]), "requests wait");
         assert_eq!(watch(9_800, false, true, true).1, [(9_800, Effect::Retire)], "nothing runs on it");
         assert_eq!(watch(11_300, true, true, true).1, [(11_300, Close(Because::Retired))], "out of use for a second");
     }
 
     #[test]
-    fn the_end_of_a_link_and_an_old_start_say_only_what_is_certain() {
+    fn only_certain_evidence_declares_a_peer_dead() {
         for (end, dead, expected) in [
             (End::Stopped, false, Dead),
             (End::Reset, false, Dead),

@@ -1,6 +1,6 @@
-//! Who is a member, as SWIM sees it: the identity that travels, the settings, and what counts as down.
+//! Gossip membership (SWIM): node identities, protocol settings, and which nodes count as down.
 //!
-//! Pure: the protocol machine (foca) is driven by a node's gossip.
+//! The protocol itself is implemented by foca, which the node's gossip task drives.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,38 +11,38 @@ use foca::{Config, PeriodicParams, State};
 
 use crate::ids::{Generation, NodeId};
 
-/// The largest SWIM packet: it fits a QUIC datagram at the least MTU (1,200) with a byte before it.
+/// The largest SWIM packet. With a one-byte prefix, it fits a QUIC datagram at the minimum MTU of 1,200 bytes.
 pub const PACKET_BYTES_MAX: usize = 1_150;
-/// How often one piece of news is passed on by each node.
+/// How often each node retransmits an update.
 const TRANSMISSIONS_MAX: u8 = 10;
-/// Whom a probe that got no answer is handed to.
+/// The number of members that retry an unanswered probe.
 const INDIRECT_PROBES: usize = 3;
-/// How many members each round of news goes to.
+/// The number of members that each gossip round is sent to.
 const GOSSIP_FANOUT: usize = 3;
 
 /// A node as SWIM names it. A start with a newer generation, or a renewal after it was declared down by
 /// mistake (`bump`), replaces the older identity at the same address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Identity {
-    /// Store id; 0 in the stand-in for a seed whose node is not known yet.
+    /// The store ID, or 0 in the placeholder for a seed whose node is not known yet.
     pub node: NodeId,
-    /// Where links reach it. Seeds are matched on it.
+    /// Its peer address. Seeds are matched by it.
     pub address: SocketAddr,
     /// Its zone.
     pub zone: String,
-    /// Grows at each of its starts.
+    /// Increases with each of its starts.
     pub generation: Generation,
-    /// Grows when it finds itself declared down while it lives.
+    /// Increases when it learns that it was wrongly declared down.
     pub bump: u32,
 }
 
 impl Identity {
-    /// A stand-in for whoever is at `address`, to announce to.
+    /// Returns a placeholder for the unknown node at `address`, to announce to.
     pub fn seed(address: SocketAddr) -> Self {
         Identity { node: NodeId(0), address, zone: String::new(), generation: Generation(0), bump: 0 }
     }
 
-    /// What decides between two identities of one node: the greater wins.
+    /// Orders the identities of one node. The greater wins.
     fn age(&self) -> (Generation, u32) {
         (self.generation, self.bump)
     }
@@ -63,34 +63,35 @@ impl foca::Identity for Identity {
         if self.node == other.node {
             return self.age() > other.age();
         }
-        // Another folder is at the address, and the starts of two folders say nothing of which is newer. Only the node that
-        // lives renews itself: that outbids the other. Else any order will do that is the same everywhere.
+        // A different data directory has the address, and generations of different directories are not comparable. Only
+        // the live node renews itself, so `bump` eventually wins. Ties need only an order that is the same on all
+        // nodes.
         let bid = |it: &Self| (it.bump, it.generation, it.node);
         bid(self) > bid(other)
     }
 }
 
-/// The times that can be set; the rest of SWIM's settings follow.
+/// The configurable SWIM times. The other settings are fixed.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// How often a member is probed.
     pub probe_period: Duration,
     /// How long a direct probe may take.
     pub probe_timeout: Duration,
-    /// How long a suspected member may defend itself.
+    /// How long a suspected member has to refute the suspicion.
     pub suspect_to_down: Duration,
-    /// How often news travel.
+    /// How often updates are gossiped.
     pub gossip_period: Duration,
-    /// How often a member is asked for the others it knows.
+    /// How often a member is queried for the members that it knows.
     pub announce_period: Duration,
-    /// How often members that are down are tried.
+    /// How often members that are down are contacted.
     pub announce_to_down_period: Duration,
     /// How long a member that is down is remembered.
     pub forget_down_after: Duration,
 }
 
-/// SWIM's settings. Without `notify_down_members`, periodic news and announcing to members that are down, a
-/// healed partition never heals (simulated: 1.2 to 7.3 s with them).
+/// Returns SWIM's settings. Without `notify_down_members`, periodic gossip and announcements to members that are down,
+/// membership never recovers from a network partition. With them it took 1.2 to 7.3 s in simulation.
 pub fn config(timing: &Timing) -> Config {
     let some = |count| NonZeroUsize::new(count).expect("a constant above 0");
     let every = |frequency, count| Some(PeriodicParams { frequency, num_members: some(count) });
@@ -109,18 +110,18 @@ pub fn config(timing: &Timing) -> Config {
     }
 }
 
-/// What SWIM says of one node.
+/// A node's status according to SWIM.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct Standing/*=>GossipStatus*/ {
     /// The newest identity known.
     pub identity: Identity,
-    /// Suspected members count as up: they may still defend themselves. Only a confirmed one is down.
+    /// Suspected members count as up, because they can still refute the suspicion.
     pub up: bool,
 }
 
-/// One standing per node. A node may be known at an old address too (it moved): its newest identity counts,
+/// Returns one status per node. A node that has moved may also be known at its old address. Its newest identity counts,
 /// and among equals the one that is up.
-pub fn standings<'a>(known: impl Iterator<Item = &'a foca::Member<Identity>>) -> BTreeMap<NodeId, Standing> {
+pub fn standings/*=>statuses*/<'a>(known: impl Iterator<Item = &'a foca::Member<Identity>>) -> BTreeMap<NodeId, Standing> {
     let mut newest: BTreeMap<NodeId, Standing> = BTreeMap::new();
     for member in known.filter(|member| member.id().node != NodeId(0)) {
         let found = Standing { identity: member.id().clone(), up: member.state() != State::Down };
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_folder_at_an_old_address_outbids_the_former() {
+    fn a_new_data_directory_wins_an_old_address() {
         let former = identity(9, 1, 40, 2);
         let mut new = identity(3, 1, 1, 0);
         let mut renewals = 0;
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_moved_stands_once() {
+    fn a_node_that_moved_is_listed_once() {
         let known = [Member::down(identity(1, 1, 1, 0)), Member::alive(identity(1, 2, 2, 0))];
         let standings = standings(known.iter());
         assert_eq!(standings.len(), 1);

@@ -1,4 +1,8 @@
-//! What becomes of the records in shards' outboxes, as far as the registry decides it.
+//! Decides the next step for an outbox record (a parked event) from the registry.
+//!
+//! The local copy of the registry may be older than the record. A topic or group that it does not know yet must not be
+//! mistaken for a deleted one, or the event would be lost or stored twice. The records themselves are in
+//! [`crate::shard::Outbox`].
 
 use weft_proto::internal::v1::OutboxRecord;
 
@@ -8,32 +12,33 @@ use crate::registry::State;
 /// The feature level that adds redrives, copies above the maximum event size, and reports of lost consumers.
 pub const DEAD_LETTERS_LEVEL: u32 = 3;
 
-/// What may be done about a record now.
+/// The next step for an outbox record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The registry's copy here is older than the record: after a power cut, or at a node that has just come back.
+    /// The local registry is older than the record, for example after a power failure or a restart.
     Wait,
-    /// Its group is gone: where that was is forgotten, and what it had given up as well.
+    /// Drop the record: its group or source topic was deleted, and it has no sequence number in an existing topic.
     Forget,
-    /// It has no place, or that one's topic is gone.
+    /// Assign a destination: it has none, or that topic was deleted.
     Route,
-    /// It has a place.
+    /// Publish it to its destination.
     Publish,
 }
 
-/// What may be done about `record`, as a copy of the registry shows it that may be older than the record.
+/// Returns the next step for `record`. `registry` may be older than the record.
 pub fn step(registry: &State, record: &OutboxRecord) -> Step {
     let source = TopicId(record.topic);
     let group = GroupId(record.group);
-    let place = record.place.map(|place| TopicId(place.topic)).filter(|topic| !registry.topic_gone(*topic));
+    let destination = record.place.map(|destination| TopicId(destination.topic)).filter(|topic| !registry.topic_gone(*topic));
     let knows = |topic: TopicId| registry.topic_by_id(topic).is_some();
     let gone = registry.topic_gone(source) || registry.group_gone(group);
-    match place {
-        // Its number is taken at that partition: left out, it would be a gap there. All that is told of it is its name.
+    match destination {
+        // The record holds a sequence number at its destination, so dropping it would leave a gap. Only its name is
+        // published.
         Some(topic) if gone && knows(topic) => Step::Publish,
         None if gone => Step::Forget,
         _ if !gone && (!knows(source) || registry.group_by_id(group).is_none()) => Step::Wait,
-        // A second number for what may be stored under the first would be a second copy.
+        // The record may be stored under its first sequence number, so a second would duplicate it.
         Some(topic) if !knows(topic) => Step::Wait,
         Some(_) => Step::Publish,
         None => Step::Route,
@@ -75,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_copy_does_not_know_yet_is_not_what_is_gone() {
+    fn an_outdated_registry_is_not_mistaken_for_a_deletion() {
         let group = Command::CreateGroup(CreateGroup { topic: 1, name: "g".into(), ..CreateGroup::default() });
         let all = [topic("source"), group, topic("parked")];
         let no_group = Command::DeleteGroup(DeleteGroup { topic: 1, name: "g".into() });
@@ -83,7 +88,7 @@ mod tests {
         let place = OutboxPlace { topic: 2, ..OutboxPlace::default() };
         let new = OutboxRecord { topic: 1, group: 1, ..OutboxRecord::default() };
         let placed = OutboxRecord { place: Some(place), ..new.clone() };
-        // With the copy after so many commands, and what came later: a record without a place, and one with.
+        // Checks the steps for an unrouted and a routed record, with a registry that has applied only `commands`.
         let check = |commands: &[Command], fresh: Step, known: Step| {
             let registry = after(commands);
             assert_eq!((step(&registry, &new), step(&registry, &placed)), (fresh, known), "{commands:?}");

@@ -1,9 +1,12 @@
-//! Quiescence: a Raft group in which nothing happens has no timers and no heartbeats.
+//! Quiescence: an idle Raft group has no timers and sends no heartbeats.
 //!
-//! Once for each heartbeat a node looks at its replicas. A leader whose followers have had all of its log since the last look asks
-//! them to sleep: one message to each node, for all its groups. It sleeps too when all have agreed, and asks again with each look.
-//! That message is a lease in place of the heartbeats. While it lasts, a replica votes for no other; when it is over, the replica
-//! wakes and Raft's own election follows. Safety rests on none of this: a replica that sleeps only has no timer.
+//! A node checks its replicas once per heartbeat interval. A leader whose followers have had its whole log since the
+//! last check requests them to become quiescent, with one message per node for all its groups. It becomes quiescent
+//! itself when all have agreed, and repeats the request with each check.
+//!
+//! The request is a lease that replaces the heartbeats. While it lasts, a replica votes for no other candidate. When it
+//! expires, the replica wakes and a normal Raft election follows. Safety does not depend on any of this: a quiescent
+//! replica merely has no timer.
 //!
 //! Source: docs/adr/014-quiescence.md.
 
@@ -11,51 +14,52 @@ use std::time::{Duration, Instant};
 
 use crate::ids::{Epoch, LogPosition};
 
-/// Whether one replica sleeps, and on whose word.
+/// The quiescence state of one replica.
 #[derive(Debug)]
 pub struct Quiescence {
     lease: Duration,
-    asleep: bool,
-    /// At the leader: where all logs ended at the last look, if nothing has happened since.
+    asleep/*=>quiescent*/: bool,
+    /// At the leader, where all logs ended at the last check, if the group has been idle since.
     level: Option<LogPosition>,
-    /// The leader of this epoch is known to lead until then.
+    /// The epoch and the expiry of the leader's lease.
     led: Option<(Epoch, Instant)>,
 }
 
-/// What a replica is at a look.
+/// A replica's role at a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It leads, and all replicas have its whole log, which ends here.
-    Level(LogPosition),
-    /// It leads, and some replica lacks something.
+    /// The leader, and all replicas have its whole log, which ends here.
+    Level/*=>CaughtUp*/(LogPosition),
+    /// The leader, and some replica is behind.
     Leader,
-    /// It does not lead in this epoch.
+    /// Not the leader in this epoch.
     Follower(Epoch),
 }
 
 impl Quiescence {
-    /// A replica that is awake. `lease`: for how long a leader's word holds.
+    /// Creates the state of an active replica. `lease` is how long a leader's request is valid.
     pub fn new(lease: Duration) -> Quiescence {
         Quiescence { lease, asleep: false, level: None, led: None }
     }
 
     /// Whether the replica's timers are off.
-    pub fn is_asleep(&self) -> bool {
+    pub fn is_asleep/*=>is_quiescent*/(&self) -> bool {
         self.asleep
     }
 
-    /// Whether the leader of `epoch` has asked for sleep so lately that nobody else gets a vote.
+    /// Whether the leader of `epoch` holds a valid lease, so that no other candidate gets a vote.
     pub fn is_led(&self, now: Instant, epoch: Epoch) -> bool {
         self.led.is_some_and(|(of, until)| of == epoch && now < until)
     }
 
-    /// Something happens in the group.
-    pub fn stir(&mut self) {
+    /// Records activity in the group, which ends quiescence.
+    pub fn stir/*=>wake*/(&mut self) {
         (self.asleep, self.level) = (false, None);
     }
 
-    /// A look at the replica. Returns where its log ends, if its followers are to be asked to sleep there.
-    pub fn look(&mut self, now: Instant, role: Role) -> Option<LogPosition> {
+    /// Runs the periodic check. Returns the end of the log if the followers should be requested to become quiescent
+    /// there.
+    pub fn look/*=>check*/(&mut self, now: Instant, role: Role) -> Option<LogPosition> {
         match role {
             Role::Level(end) if self.level == Some(end) => return Some(end),
             Role::Level(end) => (self.asleep, self.level) = (false, Some(end)),
@@ -65,15 +69,16 @@ impl Quiescence {
         None
     }
 
-    /// At the leader: all followers sleep at `end`, as they were asked at `asked`. What has happened since keeps it awake.
-    pub fn agreed(&mut self, asked: Instant, end: LogPosition) {
+    /// At the leader, records that all followers accepted the request that was sent at `requested_at` for `end`. Has no
+    /// effect if there has been activity since.
+    pub fn agreed(&mut self, requested_at: Instant, end: LogPosition) {
         if self.level == Some(end) {
-            self.sleep(asked, end);
+            self.sleep(requested_at, end);
         }
     }
 
-    /// The replica has the log of its leader up to `end`, and that is all of it.
-    pub fn sleep(&mut self, now: Instant, end: LogPosition) {
+    /// Makes the replica quiescent. It must have the leader's whole log, which ends at `end`.
+    pub fn sleep/*=>quiesce*/(&mut self, now: Instant, end: LogPosition) {
         (self.asleep, self.led) = (true, Some((Epoch(end.term), now + self.lease)));
     }
 }
@@ -86,31 +91,31 @@ mod tests {
     const END: LogPosition = LogPosition { term: 3, index: 7 };
     const LATER: LogPosition = LogPosition { term: 3, index: 8 };
 
-    fn sleeping_leader(now: Instant) -> Quiescence {
+    fn sleeping_leader/*=>quiescent_leader*/(now: Instant) -> Quiescence {
         let mut leader = Quiescence::new(LEASE);
         assert_eq!(leader.look(now, Role::Level(END)), None, "it may have been written a moment ago");
         assert_eq!(leader.look(now, Role::Level(END)), Some(END));
-        assert!(!leader.is_asleep(), "nobody has agreed yet");
+        assert!(!leader.is_asleep(), "no follower has agreed yet");
         leader.agreed(now, END);
         leader
     }
 
     #[test]
-    fn a_leader_sleeps_as_long_as_all_have_the_same_log() {
+    fn a_leader_stays_quiescent_while_all_logs_match() {
         let now = crate::origin();
-        for (role, asks, asleep) in [
+        for (role, request, quiescent) in [
             (Role::Level(END), Some(END), true),
             (Role::Level(LATER), None, false),
             (Role::Leader, None, false),
             (Role::Follower(Epoch(4)), None, false),
         ] {
             let mut leader = sleeping_leader(now);
-            assert_eq!((leader.look(now, role), leader.is_asleep()), (asks, asleep), "{role:?}");
+            assert_eq!((leader.look(now, role), leader.is_asleep()), (request, quiescent), "{role:?}");
         }
     }
 
     #[test]
-    fn what_happens_while_followers_are_asked_keeps_the_leader_awake() {
+    fn activity_during_a_request_keeps_the_leader_active() {
         let now = crate::origin();
         let mut leader = sleeping_leader(now);
         assert_eq!(leader.look(now, Role::Level(END)), Some(END));
@@ -121,16 +126,16 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_wakes_when_the_word_of_its_leader_is_old_or_another_leads() {
+    fn a_follower_wakes_when_the_lease_expires_or_the_epoch_changes() {
         let began = crate::origin();
-        for (after, epoch, asleep) in [(LEASE / 2, 3, true), (LEASE, 3, false), (Duration::ZERO, 4, false)] {
+        for (after, epoch, quiescent) in [(LEASE / 2, 3, true), (LEASE, 3, false), (Duration::ZERO, 4, false)] {
             let mut follower = Quiescence::new(LEASE);
             let now = began + after;
             follower.sleep(began, END);
             assert_eq!(follower.look(now, Role::Follower(Epoch(epoch))), None);
             assert_eq!(
                 (follower.is_asleep(), follower.is_led(now, Epoch(epoch))),
-                (asleep, asleep),
+                (quiescent, quiescent),
                 "{after:?}, {epoch}"
             );
         }

@@ -17,7 +17,7 @@ const CONNECT_AGAIN_MS: u32 = 1_000;
 /// The retry time for a publish to a full namespace. Retention runs every few seconds, and the total is updated after it.
 const STORE_AGAIN_MS: u32 = 10_000;
 /// The number of consecutive polls for which a namespace stays full while a shard leader does not respond.
-const SILENT_LOOKS_MAX: u32 = 12;
+const SILENT_LOOKS_MAX/*=>INCOMPLETE_POLLS_MAX*/: u32 = 12;
 
 fn quota_of<'a>(view: &'a ClusterView, namespace: &str) -> Option<&'a Quota> {
     view.registry.quota(namespace)?.quota.as_ref()
@@ -84,16 +84,16 @@ pub fn call(limits: &SharedLimits, view: &ClusterView, namespace: &str, now: Ins
     taken.map_err(|((), wait)| exceeded(namespace, "calls_per_second", (rate, "calls"), wait))
 }
 
-/// Whether a namespace that stores so many bytes may store no more.
+/// Whether `stored` bytes reach the namespace's storage quota.
 fn is_full(record: &QuotaRecord, stored: u64) -> bool {
     let max = record.quota.as_ref().map_or(0, |quota| quota.stored_bytes_max);
     max > 0 && stored >= max
 }
 
-/// Whether the topics of a namespace may hold more.
+/// Checks that a namespace may store more.
 ///
 /// # Errors
-/// `OVERLOADED`: they hold as much as its quota allows.
+/// `OVERLOADED` if it has reached its storage quota.
 pub fn store(view: &ClusterView, namespace: &str) -> Result<(), Error> {
     match view.registry.quota(namespace) {
         Some(record) if is_full(record, record.stored_bytes) => {
@@ -103,16 +103,16 @@ pub fn store(view: &ClusterView, namespace: &str) -> Result<(), Error> {
     }
 }
 
-/// Whether the registry is to be told that a namespace stores so many bytes: that ends its publishes, or lets them go on. `is_all`: it
-/// does not store more, as it may while some owner does not answer.
-pub fn is_news(record: &QuotaRecord, stored: u64, is_all: bool) -> bool {
+/// Whether a namespace's usage must be written to the registry, because it blocks or unblocks publishes. `is_complete`
+/// is false if a shard leader did not respond; `stored` is then only a lower bound, and cannot unblock.
+pub fn is_news/*=>should_report*/(record: &QuotaRecord, stored: u64, is_complete: bool) -> bool {
     let is_full_now = is_full(record, stored);
-    is_full_now != is_full(record, record.stored_bytes) && (is_full_now || is_all)
+    is_full_now != is_full(record, record.stored_bytes) && (is_full_now || is_complete)
 }
 
-/// At how many looks in a row some owner of a namespace's partitions has not answered, by namespace.
+/// Counts, by namespace, the consecutive polls in which a shard leader did not respond.
 #[derive(Debug, Default)]
-pub struct Silent(BTreeMap<String, u32>);
+pub struct Silent/*=>IncompletePolls*/(BTreeMap<String, u32>);
 
 impl Silent {
     /// Forgets all namespaces but these.
@@ -120,20 +120,20 @@ impl Silent {
         self.0.retain(|namespace, _| namespaces.contains(namespace));
     }
 
-    /// Notes a look, and says whether what was told counts for all that there is. In the end it does: an owner may never answer again, and
-    /// publishes to the others do not wait for that.
-    pub fn counts(&mut self, namespace: &str, is_all: bool) -> bool {
-        if is_all {
+    /// Records a poll, and returns whether its total counts as complete. Eventually it does regardless, because a
+    /// leader may never respond again, and publishes to other shards must not wait for it.
+    pub fn counts(&mut self, namespace: &str, is_complete: bool) -> bool {
+        if is_complete {
             self.0.remove(namespace);
             return true;
         }
-        let looks = self.0.entry(namespace.to_owned()).or_default();
-        *looks = looks.saturating_add(1);
-        *looks > SILENT_LOOKS_MAX
+        let polls = self.0.entry(namespace.to_owned()).or_default();
+        *polls = polls.saturating_add(1);
+        *polls > SILENT_LOOKS_MAX
     }
 }
 
-fn no_room(namespace: &str, max: u64) -> Error {
+fn no_room/*=>storage_exceeded*/(namespace: &str, max: u64) -> Error {
     let namespace = namespace_or_default(namespace);
     let message = format!(
         "namespace {namespace} has reached its storage quota of {max} bytes; shorten retention (`weft topic \
@@ -165,7 +165,7 @@ mod tests {
     use crate::registry::State;
     use crate::tests::origin;
 
-    /// What a node knows that is alone, and whose namespace `shop` has this quota and stores so many bytes.
+    /// Returns the view of a single node whose namespace `shop` has this quota and usage.
     fn view(quota: Quota, stored_bytes: u64) -> ClusterView {
         let quota = Some(Quota { namespace: "shop".into(), ..quota });
         let quotas = vec![QuotaRecord { quota, slot: 0, stored_bytes }];
@@ -185,17 +185,17 @@ mod tests {
         let twice = [connect(&view, &first, "shop"), connect(&view, &first, "shop")];
         assert_eq!(twice, [Ok(()), Ok(())], "it counts once");
         let refused = connect(&view, &second, "shop").expect_err("one is there");
-        let told = (refused.code(), &*refused.limit, refused.limit_max, refused.retry_after_ms);
-        assert_eq!(told, (ErrorCode::Overloaded, "quota.connections_max", 1, CONNECT_AGAIN_MS));
+        let details = (refused.code(), &*refused.limit, refused.limit_max, refused.retry_after_ms);
+        assert_eq!(details, (ErrorCode::Overloaded, "quota.connections_max", 1, CONNECT_AGAIN_MS));
         assert_eq!(connect(&view, &second, "two words"), Ok(()), "that is refused elsewhere");
         let [one, _other] = connections;
         drop(one);
-        assert_eq!(connect(&view, &second, "shop"), Ok(()), "there is room again");
+        assert_eq!(connect(&view, &second, "shop"), Ok(()), "a slot is free again");
         assert_eq!(connect(&view, &Caller::node("n1"), "shop"), Ok(()));
     }
 
     #[test]
-    fn a_namespace_publishes_until_it_stores_what_it_may() {
+    fn rejects_publishes_at_the_storage_quota() {
         let stores = |stored_bytes_max, stored_bytes| {
             let view = view(Quota { stored_bytes_max, topics_max: 1, ..Quota::default() }, stored_bytes);
             let refused = |it: Error| (it.code(), it.limit, it.limit_max, it.retry_after_ms);
@@ -207,9 +207,9 @@ mod tests {
     }
 
     #[test]
-    fn the_registry_is_told_what_changes_something() {
+    fn usage_is_reported_only_when_it_crosses_the_quota() {
         let quota = Quota { stored_bytes_max: 100, ..Quota::default() };
-        for (told, stored, is_all, is_told) in [
+        for (recorded, stored, is_complete, is_reported) in [
             (0, 99, true, false),
             (0, 100, true, true),
             (0, 100, false, true),
@@ -217,8 +217,8 @@ mod tests {
             (100, 99, true, true),
             (100, 99, false, false),
         ] {
-            let record = QuotaRecord { quota: Some(quota.clone()), slot: 0, stored_bytes: told };
-            assert_eq!(is_news(&record, stored, is_all), is_told, "{told} {stored} {is_all}");
+            let record = QuotaRecord { quota: Some(quota.clone()), slot: 0, stored_bytes: recorded };
+            assert_eq!(is_news(&record, stored, is_complete), is_reported, "{recorded} {stored} {is_complete}");
         }
     }
 
@@ -233,10 +233,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_is_told_which_quota_and_until_when() {
+    fn a_rejection_names_the_quota_and_the_retry_time() {
         let refused = exceeded("default", "calls_per_second", (7, "calls"), Duration::from_micros(94_000_001));
-        let told = (refused.code(), &*refused.limit, refused.limit_max, refused.retry_after_ms);
-        assert_eq!(told, (ErrorCode::Overloaded, "quota.calls_per_second", 7, 94_001));
+        let details = (refused.code(), &*refused.limit, refused.limit_max, refused.retry_after_ms);
+        assert_eq!(details, (ErrorCode::Overloaded, "quota.calls_per_second", 7, 94_001));
         let words = "namespace default has used up its quota of 7 calls per second";
         assert!(refused.message.contains(words) && refused.message.contains("in 95 s"), "{}", refused.message);
     }

@@ -1,4 +1,4 @@
-//! What becomes of Raft groups that have lost their majority for good: decided from what the nodes that are left still have.
+//! Recovery of Raft groups that have permanently lost their quorum, planned from the replicas on the surviving nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::{Generation, LogPosition, NodeId, RaftGroup};
 use crate::quorum::{Members, is_quorum};
 
-/// A replica that a node still has.
+/// A replica on a surviving node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survivor {
     /// Its group.
@@ -19,21 +19,22 @@ pub struct Survivor {
     pub node: NodeId,
     /// Its last entry.
     pub last: LogPosition,
-    /// Its group as it knows it.
+    /// The group's membership as this replica knows it.
     pub members: Members,
 }
 
-/// What becomes of a group of which something is left.
+/// How a group with surviving replicas recovers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// These voters have a majority: it loses nothing.
-    GoesOn(BTreeMap<u64, NodeId>),
-    /// This replica goes on alone, with all that it has. What only others had confirmed is lost.
+pub enum Fate/*=>GroupRecovery*/ {
+    /// A quorum of these voters has survived, so the group loses nothing.
+    GoesOn/*=>Intact*/(BTreeMap<u64, NodeId>),
+    /// This replica continues alone, with its whole log. Entries that only other replicas had are lost, even if they
+    /// were committed.
     Alone(u64, NodeId),
 }
 
 impl Fate {
-    /// The replicas that the group has from now on, those that do not answer included.
+    /// Returns the group's replicas after recovery, including voters that have not survived.
     pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
         match self {
             Fate::GoesOn(voters) => voters.clone(),
@@ -47,30 +48,31 @@ impl Fate {
     }
 }
 
-/// Decides for each group of which a replica is left. The same survivors, in any order, give the same answer on every node.
+/// Plans the recovery of each group that has a survivor. The same survivors, in any order, produce the same plan on
+/// every node.
 ///
-/// The registry goes on alone in any case, because one log has to say what has happened.
-pub fn fates(survivors: &[Survivor]) -> BTreeMap<RaftGroup, Fate> {
+/// The registry always continues with one replica, because a single log must record the recovery.
+pub fn fates/*=>plan_groups*/(survivors: &[Survivor]) -> BTreeMap<RaftGroup, Fate> {
     let mut groups: BTreeMap<RaftGroup, Vec<&Survivor>> = BTreeMap::new();
     survivors.iter().for_each(|survivor| groups.entry(survivor.group).or_default().push(survivor));
     groups.into_iter().filter_map(|(group, left)| Some((group, fate(group, &left)?))).collect()
 }
 
-fn fate(group: RaftGroup, left: &[&Survivor]) -> Option<Fate> {
+fn fate/*=>plan_group*/(group: RaftGroup, left: &[&Survivor]) -> Option<Fate> {
     let newest = &left.iter().max_by_key(|survivor| (survivor.last, survivor.replica))?.members;
     let is_left = |replica| left.iter().any(|survivor| survivor.replica == replica);
     if group != RaftGroup::REGISTRY && is_quorum(&newest.voters, is_left) {
         let node = |replica: &u64| Some((*replica, *newest.replicas.get(replica)?));
         return Some(Fate::GoesOn(newest.voters.last()?.iter().filter_map(node).collect()));
     }
-    // One that was being filled is better than none.
+    // Prefer a voter, but a learner is better than no replica.
     let votes = |replica: u64| newest.voters.iter().any(|set| set.contains(&replica));
     let best = left.iter().max_by_key(|survivor| (votes(survivor.replica), survivor.last, survivor.replica))?;
     Some(Fate::Alone(best.replica, best.node))
 }
 
-/// The id under which a cluster goes on: another one, so that nodes that were given up stay apart, and the same on all nodes that
-/// know the same. `starts`: the nodes that go on, and how often each has started.
+/// Returns the cluster's ID after recovery. It differs from the old one, so that abandoned nodes cannot rejoin, and is
+/// the same on all nodes with the same inputs. `starts` has the surviving nodes and their generations.
 pub fn next_cluster(cluster: u64, starts: impl IntoIterator<Item = (NodeId, Generation)>) -> u64 {
     let starts: BTreeMap<u64, u64> = starts.into_iter().map(|(node, generation)| (node.0, generation.0)).collect();
     let words = starts.into_iter().flat_map(|(node, generation)| [node, generation]).chain([cluster]);
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_goes_on_by_itself_or_with_the_longest_log() {
+    fn a_group_keeps_its_quorum_or_continues_with_the_newest_log() {
         let three: &[&[u64]] = &[&[1, 2, 3]];
         let goes_on = |voters: &[u64]| Fate::GoesOn(voters.iter().map(|id| (*id, NodeId(id + 100))).collect());
         let alone = |replica| Fate::Alone(replica, NodeId(replica + 100));
@@ -111,11 +113,11 @@ mod tests {
                 alone(4),
             ),
             (
-                "one that is being filled does not count, unless nobody else is left",
+                "a voter is preferred to a learner",
                 vec![survivor(1, 1, (3, 9), three), survivor(1, 9, (3, 10), three)],
                 alone(1),
             ),
-            ("only one that is being filled", vec![survivor(1, 9, (3, 4), three)], alone(9)),
+            ("only a learner", vec![survivor(1, 9, (3, 4), three)], alone(9)),
             (
                 "both halves of a change need their majority",
                 vec![
@@ -131,11 +133,11 @@ mod tests {
             ),
             ("the registry has one log", vec![survivor(0, 1, (3, 9), three), survivor(0, 2, (3, 10), three)], alone(2)),
         ];
-        for (what, mut left, expected) in cases {
+        for (case, mut left, expected) in cases {
             let group = left[0].group;
-            assert_eq!(fates(&left).remove(&group), Some(expected.clone()), "{what}");
+            assert_eq!(fates(&left).remove(&group), Some(expected.clone()), "{case}");
             left.reverse();
-            assert_eq!(fates(&left).remove(&group), Some(expected), "{what}, told in another order");
+            assert_eq!(fates(&left).remove(&group), Some(expected), "{case}, in reverse order");
         }
         assert!(fates(&[]).is_empty());
     }

@@ -105,7 +105,7 @@ mod tests {
 
         stalls.recovered("copies");
         stalls.failed(at(81), "copies", "no leader");
-        assert!(stalls.all(at(95)).is_empty(), "one failure is no stall");
+        assert!(stalls.all(at(95)).is_empty(), "one failure is not a stall");
     }
 
     #[test]

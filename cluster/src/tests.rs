@@ -1,7 +1,7 @@
-//! What the tests of all rooms share.
+//! Helpers for the tests of all modules.
 
-/// Where the time of a test begins; it goes on as the test says.
-#[expect(clippy::disallowed_methods, reason = "the only way to have an instant at all; it is not looked at")]
+/// Returns the instant at which a test's virtual time starts.
+#[expect(clippy::disallowed_methods, reason = "the only way to create an `Instant`; tests do not depend on its value")]
 pub(crate) fn origin() -> std::time::Instant {
     std::time::Instant::now()
 }

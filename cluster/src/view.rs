@@ -1,4 +1,7 @@
-//! What a node knows of its cluster at one moment: immutable, published on a `watch`.
+//! The cluster view: an immutable snapshot of the registry, the members and the shard leaders, as one node knows them.
+//!
+//! The node publishes each new [`ClusterView`] on a `watch` channel. A view can be outdated, so it is used for routing,
+//! and the shard that receives a request verifies leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,47 +17,46 @@ use crate::registry::{State, is_present};
 /// A node as gossip and this node's own link see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Store id.
+    /// The store ID.
     pub id: NodeId,
     /// The name in its certificate.
     pub name: String,
     /// Its zone.
     pub zone: String,
-    /// Grows at each of its starts.
+    /// Increases with each of its starts.
     pub generation: Generation,
-    /// Where clients reach it, host:port.
+    /// Its client address, as host:port.
     pub client_address: String,
-    /// Where links reach it, host:port.
+    /// Its peer address, as host:port.
     pub peer_address: String,
     /// Its binary's version.
     pub version: String,
-    /// Its disk is under the watermark: it refuses publishes, and should lead nothing that others can.
+    /// Whether its free disk space is below the minimum. It then rejects publishes, and should lead no shard that
+    /// another node can.
     pub disk_full: bool,
-    /// Replicas on it that are out of use until they are filled anew.
+    /// The number of its replicas that are fenced until they are rebuilt.
     pub replicas_fenced: u32,
-    /// Alive or not.
     pub state: MemberState,
 }
 
-/// How a member is believed to be.
+/// A member's state in this node's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// Answers.
+    /// It is responding.
     Alive,
-    /// Silent for a moment: nothing new is sent there. Reversible, this node's own verdict.
+    /// It has been silent briefly, and gets no new work. Reversible, and local to this node.
     Suspect,
-    /// Dead or gone, as confirmed by gossip or by the tripwire and pings.
+    /// It is dead, as confirmed by gossip or by a failed probe.
     Down,
-    /// Left in order.
+    /// It has shut down gracefully.
     Left,
 }
 
-/// Who acts for a shard.
+/// A shard's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// The node.
     pub node: NodeId,
-    /// Under which epoch.
+    /// The Raft term in which it leads.
     pub epoch: Epoch,
 }
 
@@ -63,7 +65,7 @@ pub struct Owner {
 pub struct ClusterView {
     /// This node.
     pub me: NodeId,
-    /// The registry as far as this node has it: always a prefix of the log.
+    /// This node's copy of the registry, which always reflects a prefix of the log.
     pub registry: Arc<State>,
     /// The registry's leader, if known.
     pub registry_leader: Option<NodeId>,
@@ -73,16 +75,18 @@ pub struct ClusterView {
     pub owners: BTreeMap<ShardId, Owner>,
     /// Members that others see and this node cannot reach.
     pub cut_off: BTreeSet<NodeId>,
-    /// Whether callers may do here only what their roles allow: `access.mode`.
+    /// Whether this node enforces roles: `access.mode`.
     pub enforces_access: bool,
-    /// The topic of the namespace `default` that nodes alone publish to: `access.audit_topic`. Empty: there is none.
+    /// The topic in the namespace `default` to which only nodes may publish: `access.audit_topic`. Empty if there is
+    /// none.
     pub audit_topic: Arc<str>,
-    /// The node's clock when this was so. Where access is enforced, a view follows each moment at which a token ends.
+    /// The node's wall clock when the view was created. If access is enforced, a new view is published whenever a token
+    /// expires.
     pub as_of: Millis,
 }
 
 impl ClusterView {
-    /// What a node knows that has just started: nothing.
+    /// Returns the view of a node that has just started.
     pub fn empty(me: NodeId) -> ClusterView {
         ClusterView {
             me,
@@ -97,29 +101,29 @@ impl ClusterView {
         }
     }
 
-    /// Whether everybody may do everything here.
+    /// Whether every caller may do everything on this node.
     pub fn is_open(&self) -> bool {
         !self.enforces_access && self.audit_topic.is_empty()
     }
 
-    /// Whether a topic is that of the audit. An empty namespace stands for "default".
+    /// Whether a topic is the audit topic. An empty namespace stands for "default".
     pub fn is_audit(&self, namespace: &str, topic: &str) -> bool {
         !topic.is_empty() && *self.audit_topic == *topic && namespace_or_default(namespace) == NAMESPACE_DEFAULT
     }
 
-    /// The shard that holds a partition. `None` before the cluster is founded.
+    /// The shard that holds a partition, or `None` before bootstrap.
     pub fn shard_of(&self, partition: PartitionId) -> Option<ShardId> {
         let shards = self.registry.shards_total();
         (shards > 0).then(|| hashing::shard_of(partition, shards))
     }
 
-    /// The owner of a partition, unless it is unknown or believed dead.
+    /// The leader of a partition, unless it is unknown or not usable.
     pub fn owner_of(&self, partition: PartitionId) -> Option<Owner> {
         self.owner_of_shard(self.shard_of(partition)?)
     }
 
-    /// Whether this node, since its start, has come to know its cluster: its copy of the registry has the record of
-    /// this start, and it has met a majority of the registry's voters.
+    /// Whether this node has caught up with its cluster since it started: its registry has the record of this start,
+    /// and a majority of the registry's voters is usable.
     pub fn settled(&self) -> bool {
         let generation = self.members.get(&self.me).map(|me| me.generation.0);
         let is_mine = |me: &NodeRecord| generation.is_some_and(|now| me.generation >= now) && is_present(me);
@@ -133,39 +137,40 @@ impl ClusterView {
         node == self.me || self.members.get(&node).is_some_and(|member| member.state == MemberState::Alive)
     }
 
-    /// Whether others hold a node for alive, whatever this node's own link with it says.
+    /// Whether a node is alive according to this node or to the others, even if this node cannot reach it.
     pub fn present(&self, node: NodeId) -> bool {
         self.usable(node) || self.cut_off.contains(&node)
     }
 
-    /// Whether a node is held for dead: what it had here is given up. A suspect one may only be slow.
+    /// Whether a node is declared dead, so that its state here can be released. A suspect node may only be slow.
     pub fn down(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|member| member.state == MemberState::Down)
     }
 
-    /// Whether a node's disk has room for more events, as far as is known.
-    pub fn has_room(&self, node: NodeId) -> bool {
+    /// Whether a node has disk space for more events, as far as is known.
+    pub fn has_room/*=>has_disk_space*/(&self, node: NodeId) -> bool {
         !self.members.get(&node).is_some_and(|member| member.disk_full)
     }
 
-    /// Whether a majority of a shard's replicas have room for more events. True before it is planned.
-    pub fn majority_has_room(&self, shard: ShardId) -> bool {
+    /// Whether a majority of a shard's replicas have disk space for more events. True before the shard is planned.
+    pub fn majority_has_room/*=>majority_has_disk_space*/(&self, shard: ShardId) -> bool {
         let full = self.replicas_of(shard).filter(|node| !self.has_room(*node)).count();
         full == 0 || full * 2 < self.replicas_of(shard).count()
     }
 
-    /// The node that has a name: as the registry knows it, or else as gossip does.
+    /// Looks up a node by name in the registry, and then in gossip.
     pub fn node_named(&self, name: &str) -> Option<NodeId> {
         let registered = self.registry.node_by_name(name).map(|node| NodeId(node.id));
         registered.or_else(|| self.members.values().find(|member| member.name == name).map(|member| member.id))
     }
 
-    /// The nodes that vote, or are to vote, in the registry's own group, by id.
+    /// The nodes that are assigned a replica of the registry, by ID. Unlike `State::registry_voters`, this includes
+    /// those that do not vote yet.
     pub fn registry_voters(&self) -> impl Iterator<Item = NodeId> {
         self.registry.registry_seats().map(|(node, _)| node)
     }
 
-    /// The owner of a shard, unless it is unknown or believed dead.
+    /// The leader of a shard, unless it is unknown or not usable.
     pub fn owner_of_shard(&self, shard: ShardId) -> Option<Owner> {
         self.owners.get(&shard).copied().filter(|owner| self.usable(owner.node))
     }
@@ -181,8 +186,9 @@ impl ClusterView {
         self.registry.shard(shard).into_iter().flat_map(|row| &row.replicas).map(|replica| NodeId(replica.node))
     }
 
-    /// The one of them whose replica has failed, while its successor there is being filled. It counts for no majority until then.
-    pub fn refilled(&self, shard: ShardId) -> Option<NodeId> {
+    /// The node on which a failed replica of the shard is being rebuilt. It does not count towards a quorum until that
+    /// is complete.
+    pub fn refilled/*=>rebuilding_node*/(&self, shard: ShardId) -> Option<NodeId> {
         crate::registry::refilled(self.registry.shard(shard)?)
     }
 
@@ -263,12 +269,12 @@ mod tests {
         let mut view = view();
         let me = Member { id: NodeId(1), generation: Generation(2), ..view.members[&NodeId(2)].clone() };
         view.members.insert(NodeId(1), me);
-        let with = |view: &ClusterView, generation, seats: [u64; 3]| {
+        let with = |view: &ClusterView, generation, replica_ids: [u64; 3]| {
             let nodes = (1..=3).map(|id| NodeRecord {
                 id,
                 name: format!("n{id}"),
                 generation: if id == 1 { generation } else { 1 },
-                registry_replica_id: seats[id as usize - 1],
+                registry_replica_id: replica_ids[id as usize - 1],
                 ..Default::default()
             });
             let registry =
@@ -278,13 +284,13 @@ mod tests {
         assert!(!view.settled(), "the record is of another start");
         assert!(!with(&view, 1, [1, 2, 3]).settled(), "the record is of the start before");
         assert!(with(&view, 2, [1, 2, 3]).settled(), "n1 and n2 are a majority; n3 is suspect");
-        assert!(!with(&view, 2, [1, 0, 3]).settled(), "n1 alone is none");
+        assert!(!with(&view, 2, [1, 0, 3]).settled(), "n1 alone is not a majority");
         view.members.remove(&NodeId(1));
         assert!(!with(&view, 2, [1, 2, 3]).settled(), "gossip has not begun");
     }
 
     #[test]
-    fn events_need_room_at_a_majority() {
+    fn events_need_disk_space_at_a_majority() {
         let mut view = view();
         let record = RegistryState {
             cluster_id: 1,
@@ -304,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_filled_anew_counts_for_no_majority() {
+    fn a_replica_that_is_being_rebuilt_does_not_count_towards_a_quorum() {
         let with = |target: &[(u64, u64)], n2| {
             let replica = |&(replica_id, node): &(u64, u64)| ReplicaRecord { replica_id, node };
             let row = ShardRecord {
@@ -320,16 +326,16 @@ mod tests {
             view.members.values_mut().for_each(|it| it.state = if it.id.0 == 2 { n2 } else { MemberState::Alive });
             view
         };
-        let bears = |view| summary(&view, &[], &|_| Leader::NotHere).shards_failures_max;
+        let tolerated = |view| summary(&view, &[], &|_| Leader::NotHere).shards_failures_max;
         let healing = [(1, 1), (2, 2), (13, 3)];
-        assert_eq!([&[][..], &healing].map(|target| bears(with(target, MemberState::Alive))), [1, 0]);
+        assert_eq!([&[][..], &healing].map(|target| tolerated(with(target, MemberState::Alive))), [1, 0]);
         assert_eq!(may_remove(&with(&[], MemberState::Down), "n2"), Ok(NodeId(2)));
         let refused = may_remove(&with(&healing, MemberState::Down), "n2").expect_err("n1 would be alone");
         assert!(refused.message.contains("shard 0") && refused.message.contains("n3"), "{}", refused.message);
     }
 
     #[test]
-    fn an_owner_that_is_not_alive_is_none() {
+    fn an_unusable_owner_is_not_returned() {
         let mut view = view();
         let partition = PartitionId { topic: TopicId(1), index: 0 };
         assert_eq!(view.owner_of(partition), None);

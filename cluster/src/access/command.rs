@@ -1,4 +1,4 @@
-//! What a caller needs for a change of the registry.
+//! The permissions that registry commands require, and their descriptions in the audit log.
 
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, RemoveNode};
@@ -8,8 +8,9 @@ use super::On;
 use crate::ids::{NodeId, TopicId};
 use crate::registry::State;
 
-/// What must be allowed to whoever asks for a command, and on what. `None`: that is something which `registry` does not have.
-pub fn needs<'a>(registry: &'a State, command: &'a Command) -> Option<(Permission, On<'a>)> {
+/// Returns the permission and the resource that a command requires, or `None` if the command refers to something that
+/// `registry` lacks.
+pub fn needs/*=>required_permission*/<'a>(registry: &'a State, command: &'a Command) -> Option<(Permission, On<'a>)> {
     let topic = |id: u32| registry.topic_by_id(TopicId(id)).map(|topic| On::Topic(&topic.namespace, &topic.name));
     let schedule = |namespace: &str, name: &str| topic(registry.schedule(namespace, name)?.topic);
     Some(match command {
@@ -18,7 +19,7 @@ pub fn needs<'a>(registry: &'a State, command: &'a Command) -> Option<(Permissio
         Command::DeleteTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
         Command::SetSchema(it) => (Permission::Admin, topic(it.topic)?),
         Command::DeleteSchema(it) => (Permission::Admin, topic(it.topic)?),
-        // The node calls the handler in its own name: not everybody who reads events may choose what it calls.
+        // The node calls the handler under its own identity, so subscribers must not be able to choose the target.
         Command::BindHandler(it) => (Permission::Admin, topic(it.topic)?),
         Command::CreateGroup(it) => (Permission::Subscribe, topic(it.topic)?),
         Command::ConfigureGroup(it) => (Permission::Subscribe, topic(it.topic)?),
@@ -60,9 +61,10 @@ pub fn needs<'a>(registry: &'a State, command: &'a Command) -> Option<(Permissio
     })
 }
 
-/// The topics that whoever asks for a command publishes to by a group's parked events, if that is not the group's own matter: one
-/// that the command names; or those with a group whose parked events have the same topic by default, or would have.
-pub fn parks_in<'a>(registry: &'a State, command: &'a Command) -> Vec<On<'a>> {
+/// Returns the topics on which a group command also requires the publish permission, because the group's parked events
+/// reach them. That is the dead-letter topic if the command names one. Otherwise it is every topic whose groups have,
+/// or could get, the same default dead-letter topic.
+pub fn parks_in/*=>dead_letter_resources*/<'a>(registry: &'a State, command: &'a Command) -> Vec<On<'a>> {
     let named = |settings: &'a Option<GroupSettings>| settings.as_ref()?.dead_letter_topic.as_deref();
     let (topic, group, named) = match command {
         Command::CreateGroup(it) => (it.topic, &it.name, named(&it.settings)),
@@ -77,15 +79,15 @@ pub fn parks_in<'a>(registry: &'a State, command: &'a Command) -> Vec<On<'a>> {
     let both = format!("{}.{group}", topic.name);
     let shares = |(at, _): (usize, &str)| {
         let other = registry.topic(&topic.namespace, &both[..at]).filter(|other| other.id != topic.id)?;
-        // A dot in the group's own name reaches into another topic's names, also those of groups that come later.
+        // A dot in the group's name can collide with another topic's groups, including those that are created later.
         let is_shared = at > topic.name.len() || registry.group(TopicId(other.id), &both[at + 1..]).is_some();
         is_shared.then(|| On::Topic(&other.namespace, &other.name))
     };
     both.match_indices('.').filter_map(shares).collect()
 }
 
-/// What a command does, in words for people who look later.
-pub fn deed(command: &Command) -> &'static str {
+/// Names a command's action for the audit log.
+pub fn deed/*=>audit_action*/(command: &Command) -> &'static str {
     match command {
         Command::CreateTopic(_) => "create topic",
         Command::ConfigureTopic(_) => "configure topic",
@@ -116,7 +118,7 @@ pub fn deed(command: &Command) -> &'static str {
         Command::PutToken(_) => "create token",
         Command::RevokeToken(_) => "revoke token",
         Command::SetQuota(_) => "set quota",
-        // Nodes alone do this.
+        // Only nodes propose these.
         Command::Bootstrap(_)
         | Command::Recover(_)
         | Command::RegisterNode(_)
@@ -136,8 +138,8 @@ pub fn deed(command: &Command) -> &'static str {
     }
 }
 
-/// What a command is about, for the same people: nothing that lets anybody in.
-pub fn object(registry: &State, command: &Command) -> String {
+/// Describes a command's object for the audit log, without secrets.
+pub fn object/*=>audit_object*/(registry: &State, command: &Command) -> String {
     let token = |id: &str, to: &str| format!("token {id} of {to}");
     match command {
         Command::SetRole(it) => format!("role {}", it.role.as_ref().map_or("", |role| role.name.as_str())),

@@ -30,16 +30,16 @@ pub fn check_call(
         return Ok(());
     }
 
-    let what = match decide(view, caller, Permission::Call, on) {
+    let action = match decide(view, caller, Permission::Call, on) {
         Err(_) => format!("call {on}"),
         Ok(()) => format!("call {} of {on}", shown(format!("{} {}", target.method, target.path).trim_end())),
     };
     if caller.proof == Proof::None {
-        return Err(unknown(&what));
+        return Err(unknown(&action));
     }
     let is_ambiguous = !target.path.is_empty() && !MethodPattern::new("/").matches_strictly(target);
     let hint = if is_ambiguous { "; the path is ambiguous, so no role that is limited to paths covers it" } else { "" };
-    let message = format!("{who} may not {what}: {}{hint}", way_in(&view.registry, who, on, permits));
+    let message = format!("{who} may not {action}: {}{hint}", way_in(&view.registry, who, on, permits));
     Err(error(ErrorCode::PermissionDenied, message))
 }
 

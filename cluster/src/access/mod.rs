@@ -24,29 +24,30 @@ use crate::registry::names::{namespace_or_default, shown};
 use crate::registry::{ADMIN, State};
 use crate::view::ClusterView;
 
-/// What begins the groups of principals, where roles are granted to them.
+/// The prefix of a group's name in a grant.
 pub const GROUP: &str = "group:";
 
-/// What a request is about. An empty namespace stands for "default".
+/// The resource that a request accesses. An empty namespace stands for "default".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum On<'a> {
+pub enum On/*=>Resource*/<'a> {
     /// A topic: its namespace and its name.
     Topic(&'a str, &'a str),
     /// At least one topic of this namespace.
     AnyTopic(&'a str),
     /// A service: its namespace and its name.
     Service(&'a str, &'a str),
-    /// Nodes, shards, and access itself.
+    /// Nodes, shards, and access control itself.
     Cluster,
-    /// Something, whatever it is.
+    /// Any resource: the permission alone is enough.
     Anything,
 }
 
-/// Whether a caller may do something now. Nobody but nodes publishes to the audit's topic, whether or not access is enforced: what is
-/// there would prove nothing.
+/// Authorizes a request. Only nodes may publish to the audit topic, even if access is not enforced, because its records
+/// would otherwise prove nothing.
 ///
 /// # Errors
-/// `UNAUTHENTICATED`: it has not shown who it is, or its token was revoked. `PERMISSION_DENIED`, with the role that would allow it.
+/// `UNAUTHENTICATED` if the caller has not authenticated, or its token has expired or was revoked. `PERMISSION_DENIED`
+/// otherwise, naming a role that would allow the request.
 pub fn check(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
     if wants == Permission::Publish
         && caller.proof != Proof::Node
@@ -74,11 +75,11 @@ pub fn may_see_topic(view: &ClusterView, caller: &Caller, namespace: &str, name:
     permissions.into_iter().any(|wants| permits(view, caller, wants, On::Topic(namespace, name)))
 }
 
-/// Whether a caller may look at what there is: names, settings and positions. Whoever has a role may.
+/// Authorizes reading metadata: names, settings and positions. Any role allows this.
 ///
 /// # Errors
-/// As of [`check`].
-pub fn check_known(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
+/// As for [`check`].
+pub fn check_known/*=>check_read_metadata*/(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
     if !view.enforces_access || caller.proof == Proof::Node {
         return Ok(());
     }
@@ -93,7 +94,7 @@ pub fn check_known(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
-/// The same as [`check`] where access is enforced.
+/// Implements [`check`] if access is enforced.
 fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
     if caller.proof == Proof::Node {
         return Ok(());
@@ -103,17 +104,18 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) ->
     if may(registry, &caller.principal, groups, wants, on) {
         return Ok(());
     }
-    let what = format!("{} {on}", verb(wants));
+    let action = format!("{} {on}", verb(wants));
     if caller.proof == Proof::None {
-        return Err(unknown(&what));
+        return Err(unknown(&action));
     }
     let who = &caller.principal;
-    let message = format!("{who} may not {what}: {}", way_in(registry, who, on, |role| allows(role, wants, on)));
+    let message = format!("{who} may not {action}: {}", way_in(registry, who, on, |role| allows(role, wants, on)));
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
-/// Describes a grant of a role that `permits` a request. It never recommends `admin`, the first role, for one topic or service.
-fn way_in(registry: &State, who: &str, on: On<'_>, permits: impl Fn(&Role) -> bool) -> String {
+/// Describes a grant that would allow a request. For a topic or service it never recommends `admin`, which is the first
+/// role.
+fn way_in/*=>suggest_grant*/(registry: &State, who: &str, on: On<'_>, permits: impl Fn(&Role) -> bool) -> String {
     let role = registry.roles().skip(1).find(|role| permits(role)).map(|role| role.name.as_str());
     match (role, on) {
         (None, On::Topic(..) | On::AnyTopic(_) | On::Service(..)) => {
@@ -127,7 +129,7 @@ fn way_in(registry: &State, who: &str, on: On<'_>, permits: impl Fn(&Role) -> bo
     }
 }
 
-/// Whether somebody has a role that allows something.
+/// Whether a principal or one of its groups has a role that allows a request.
 pub(crate) fn may(registry: &State, principal: &str, groups: &[String], wants: Permission, on: On<'_>) -> bool {
     roles(registry, principal, groups).any(|role| allows(role, wants, on))
 }
@@ -137,7 +139,7 @@ pub(crate) fn administers(role: &Role) -> bool {
     allows(role, Permission::Admin, On::Cluster)
 }
 
-/// The groups of a caller, if it is who it says.
+/// Returns a caller's groups, after checking that its token is still valid.
 fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String], Error> {
     let who = &caller.principal;
     let id = match &caller.proof {
@@ -159,12 +161,12 @@ fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String],
     Err(error(ErrorCode::Unauthenticated, why))
 }
 
-/// Whether a token is over at this time.
-pub(crate) fn has_ended(token: &TokenRecord, at: Millis) -> bool {
+/// Whether a token has expired at this time.
+pub(crate) fn has_ended/*=>is_expired*/(token: &TokenRecord, at: Millis) -> bool {
     token.expires_ms != 0 && token.expires_ms <= at.0
 }
 
-/// A time in UTC.
+/// Formats a time in UTC.
 fn shown_time(at: Millis) -> String {
     jiff::Timestamp::from_millisecond(at.0).map_or_else(|_| format!("{at} ms"), |time| time.to_string())
 }
@@ -189,9 +191,9 @@ fn allows(role: &Role, wants: Permission, on: On<'_>) -> bool {
         }
 }
 
-fn unknown(what: &str) -> Error {
+fn unknown/*=>authentication_required*/(action: &str) -> Error {
     let message = format!(
-        "authentication is required: to {what}, send a token (`authorization: Bearer weft_...`, `weft --token`, a SASL password) \
+        "authentication is required: to {action}, send a token (`authorization: Bearer weft_...`, `weft --token`, a SASL password) \
              or present a client certificate"
     );
     error(ErrorCode::Unauthenticated, message)

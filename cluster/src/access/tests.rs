@@ -1,4 +1,4 @@
-//! The decision, by examples and against a model.
+//! Example and model tests of authorization.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ fn refusal(checked: Result<(), Error>) -> (ErrorCode, String) {
 }
 
 #[test]
-fn callers_may_do_what_their_roles_allow_and_are_told_which_would() {
+fn roles_allow_requests_and_denials_suggest_a_role() {
     let writer = role("writer", &[Permission::Publish], [&["default"], &["orders*"], &[]]);
     let view = view(vec![writer], &[("writer", "alice")]);
     let publish = |caller: &Caller, topic| check(&view, caller, Permission::Publish, On::Topic("", topic));
@@ -111,7 +111,7 @@ fn nodes_alone_publish_to_the_audit() {
 }
 
 #[test]
-fn whoever_names_a_dead_letter_topic_publishes_there() {
+fn naming_a_dead_letter_topic_requires_publishing_to_it() {
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{ConfigureGroup, CreateGroup};
     use weft_proto::v1::GroupSettings;
@@ -130,7 +130,7 @@ fn whoever_names_a_dead_letter_topic_publishes_there() {
 }
 
 #[test]
-fn whoever_shares_the_parked_events_of_another_topic_publishes_there() {
+fn sharing_a_default_dead_letter_topic_requires_publishing_to_the_other_topic() {
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{CreateGroup, GroupRecord};
     let mut state = view(vec![], &[]).registry.to_proto();
@@ -160,7 +160,7 @@ fn handlers_reply_where_they_are_allowed_to() {
     let may =
         |of, to| check(&view, &Caller::handler("default", of), Permission::Publish, On::Topic("default", to)).is_ok();
     assert!(may("orders", "answers") && !may("orders", "payments") && !may("clicks", "answers"));
-    // An identity provider may call its groups what it likes.
+    // An identity provider can give its groups any name.
     let claims = Claims { groups: vec!["handler:default/orders".into()], until: Millis(i64::MAX) };
     let claimant = Caller::proven("mallory", Proof::Claims(claims.into()));
     let refusal = check(&view, &claimant, Permission::Publish, On::Topic("default", "answers")).expect_err("no role");
@@ -181,7 +181,7 @@ fn a_token_counts_as_long_as_the_registry_has_it() {
 }
 
 #[test]
-fn a_token_counts_until_its_end() {
+fn a_token_is_valid_until_it_expires() {
     let mut view = view(vec![], &[("admin", "group:ops")]);
     let mut state = view.registry.to_proto();
     state.tokens[0].expires_ms = 1_797_750_000_000;
@@ -197,7 +197,7 @@ fn a_token_counts_until_its_end() {
 }
 
 #[test]
-fn who_a_provider_vouches_for_has_the_roles_of_its_groups_for_that_time() {
+fn provider_claims_grant_group_roles_until_they_expire() {
     let mut view = view(vec![], &[("admin", "group:ops")]);
     let of = |groups: &[&str]| {
         Caller::proven("erin", Proof::Claims(Arc::new(Claims { groups: texts(groups), until: Millis(10) })))
@@ -211,7 +211,7 @@ fn who_a_provider_vouches_for_has_the_roles_of_its_groups_for_that_time() {
 }
 
 #[test]
-fn a_token_is_shown_by_whoever_knows_its_secret() {
+fn a_token_authenticates_only_with_its_secret() {
     let text = Token::write(0xabc, &[5; 32]);
     assert!(is_token(&text) && !is_token("eyJhbGciOi"));
     let record = Token::read(&text).expect("its form is right").record("dave".into(), vec![]);
@@ -229,21 +229,21 @@ fn a_token_is_shown_by_whoever_knows_its_secret() {
 }
 
 #[test]
-fn what_is_told_of_a_change_lets_nobody_in() {
+fn audit_descriptions_contain_no_secrets() {
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{PutToken, RevokeToken};
     let view = view(vec![], &[]);
     let text = Token::write(0xabc, &[5; 32]);
     let token = Token::read(&text).expect("its form is right").record("dave".into(), vec![]);
     let made = Command::PutToken(PutToken { token: Some(token) });
-    let told = (deed(&made), object(&view.registry, &made));
-    assert_eq!(told, ("create token", "token 0000000000000abc of dave".to_owned()));
+    let described = (deed(&made), object(&view.registry, &made));
+    assert_eq!(described, ("create token", "token 0000000000000abc of dave".to_owned()));
     let revoked = Command::RevokeToken(RevokeToken { id: "7".into(), last: false });
     assert_eq!(object(&view.registry, &revoked), "token 7 of carol");
 }
 
 #[test]
-fn changes_need_what_they_are_about() {
+fn commands_require_permission_on_their_resource() {
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{CreateGroup, CreateTopic, GrantRole, SetSchema};
     let view = view(vec![], &[]);
@@ -258,7 +258,7 @@ fn changes_need_what_they_are_about() {
     assert_eq!(needs(&Command::GrantRole(GrantRole::default())), Some((Permission::Admin, "the cluster".into())));
 }
 
-/// Names without `*`, and whether each fits a pattern: said here once more, without globs.
+/// Literal names. `PATTERNS` lists which of them each pattern matches, independently of the glob code.
 const NAMES: [&str; 3] = ["a", "ab", "b"];
 const PATTERNS: [(&str, [bool; 3]); 4] =
     [("a", [true, false, false]), ("a*", [true, true, false]), ("*b", [false, true, true]), ("*", [true; 3])];

@@ -1,7 +1,8 @@
-//! Tokens: `weft_`, an id by which the registry finds them, `_`, and a secret of which the registry has a hash alone.
+//! API tokens, of the form `weft_ID_SECRET`. The registry finds a token by its ID, and stores only a hash of the
+//! secret.
 //!
-//! The secret is 256 random bits. Nobody can go through so many, so one SHA-256 does: slow hashes are for passwords, which people choose,
-//! and would cost each request more than its work.
+//! The secret is 256 random bits and cannot be guessed, so a single SHA-256 suffices. Slow hashes are for passwords,
+//! and would cost more than the request itself.
 
 use std::fmt::Write;
 
@@ -14,19 +15,19 @@ use crate::caller::{Caller, Proof};
 use crate::errors::error;
 use crate::registry::State;
 
-/// What begins each token, so that it is told from tokens of others, also by programs that look for secrets in public.
+/// The prefix that distinguishes Weft's tokens from others, also for secret scanners.
 const PREFIX: &str = "weft_";
 /// Hex digits of the id.
 const ID_DIGITS: usize = 16;
 /// Hex digits of the secret.
 const SECRET_DIGITS: usize = 64;
 
-/// Whether a text is meant for a node. Tokens of users' own services are not.
+/// Whether a credential is a Weft token, rather than one for the user's own services.
 pub fn is_token(text: &str) -> bool {
     text.starts_with(PREFIX)
 }
 
-/// A text in which each token, whole or cut short, is replaced by its id. People give tokens where a name is asked for.
+/// Replaces each token in a text, complete or truncated, with its ID. Users sometimes pass a token in place of a name.
 pub fn without_secrets(text: &str) -> String {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_hexdigit).count();
     let mut pieces = text.split(PREFIX);
@@ -40,7 +41,7 @@ pub fn without_secrets(text: &str) -> String {
     shown
 }
 
-/// The text of a token, which is read well.
+/// A well-formed token.
 #[derive(Clone, Copy)]
 pub struct Token<'a> {
     id: &'a str,
@@ -48,7 +49,7 @@ pub struct Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// Writes a token. Both numbers are random, the secret from a source fit for keys.
+    /// Formats a token. Both inputs must be random, and the secret must come from a cryptographic source.
     pub fn write(id: u64, secret: &[u8; SECRET_DIGITS / 2]) -> String {
         let mut text = format!("{PREFIX}{id:016x}_");
         for byte in secret {
@@ -57,7 +58,7 @@ impl<'a> Token<'a> {
         text
     }
 
-    /// Reads a token; `None` if its form is wrong.
+    /// Parses a token. Returns `None` if it is malformed.
     pub fn read(text: &'a str) -> Option<Token<'a>> {
         let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
         let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
@@ -65,17 +66,17 @@ impl<'a> Token<'a> {
         is_whole.then_some(Token { id, secret })
     }
 
-    /// What the registry keeps of it.
+    /// Returns the record that the registry stores for this token.
     pub fn record(&self, principal: String, groups: Vec<String>) -> TokenRecord {
         let secret_sha256 = self.hash().to_vec().into();
         TokenRecord { id: self.id.to_owned(), principal, groups, secret_sha256, created_ms: 0, expires_ms: 0 }
     }
 
-    /// Who shows it.
+    /// Authenticates the token's bearer.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`: the registry does not have it.
-    pub fn holder(&self, registry: &State) -> Result<Caller, Error> {
+    /// `UNAUTHENTICATED` if the registry has no token with this ID and secret.
+    pub fn holder/*=>authenticate*/(&self, registry: &State) -> Result<Caller, Error> {
         let record = registry.token(self.id).filter(|record| self.hash()[..].ct_eq(&record.secret_sha256).into());
         let record = record.ok_or_else(|| {
             let message = format!("the token {} is not known: it was revoked or belongs to another cluster", self.id);

@@ -35,7 +35,7 @@ pub fn merge(responses: Vec<TrafficResponse>) -> TrafficResponse {
     sum
 }
 
-/// Cuts a response to about `bytes_max`, and records in it what is missing. Instances are omitted before services.
+/// Truncates a response to about `bytes_max`, and records the omission in it. Instances are omitted before services.
 pub fn truncate(response: &mut TrafficResponse, bytes_max: usize) {
     let mut bytes = 0;
     let mut fits = |length: usize| {

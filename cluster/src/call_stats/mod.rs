@@ -1,8 +1,8 @@
 //! Statistics of calls: windows on one node, their sums over the cluster, and the problems that they show.
 //!
-//! Each node counts the calls of its own clients in a [`CallWindow`] per service and instance. The node that serves a query
-//! asks the others along a [`QueryPlan`], [`merge`]s their responses and builds the [`report`]. Every node uses the same
-//! latency buckets, so percentiles are those of all calls, not averages of percentiles.
+//! Each node counts the calls of its own clients in a [`CallWindow`] per service and instance. The node that serves a
+//! query queries the others along a [`QueryPlan`], [`merge`]s their responses and builds the [`report`]. Every node
+//! uses the same latency buckets, so percentiles are those of all calls, not averages of percentiles.
 
 mod histogram;
 mod merge;

@@ -209,7 +209,7 @@ fn check_rates_services_by_their_failures() {
 }
 
 #[test]
-fn a_truncated_response_reports_what_it_lost() {
+fn a_truncated_response_reports_its_omissions() {
     let mut stats = response(counts(1, 0), (1..100).map(|id| (id, counts(1, 0))).collect());
     truncate(&mut stats, 100);
     assert!(stats.truncated && stats.services.len() == 1 && stats.instances.len() < 20, "{stats:?}");
@@ -220,7 +220,7 @@ fn a_truncated_response_reports_what_it_lost() {
     assert_eq!((tapped.calls.len(), tapped.dropped), (2, 4));
 }
 
-/// The view of node 1. Node 3 is down and node 4 has left; nodes 5 to 8 are edge nodes that follow 1, 2, 3 and nobody.
+/// The view of node 1. Node 3 is down and node 4 has left. Nodes 5 to 8 are edge nodes that follow 1, 2, 3 and no node.
 fn view(level: u32, level_of_second: u32) -> ClusterView {
     let node = |(id, follows): (u64, Option<u64>)| NodeRecord {
         id,

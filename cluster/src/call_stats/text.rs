@@ -15,7 +15,7 @@ pub struct TrafficProblem {
     pub namespace: String,
     /// The service's name.
     pub service: String,
-    /// What is wrong, without the service's name.
+    /// The problem, without the service's name.
     pub problem: String,
     /// The command that shows more.
     pub remedy: String,
@@ -43,7 +43,7 @@ pub fn problems(report: &TrafficReport) -> Vec<TrafficProblem> {
     report.services.iter().filter_map(problem_of).collect()
 }
 
-/// Describes what is wrong with a service and its instances, if anything.
+/// Describes the problems of a service and its instances, if any.
 pub fn service_state(service: &ServiceTraffic) -> Option<String> {
     let mut parts = Vec::new();
     if service.failing {

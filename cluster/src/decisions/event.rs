@@ -1,29 +1,30 @@
-//! What has become of one event, for its topic's groups.
+//! Describes the state of one event in each group of its topic.
 
 use weft_proto::v1::{GroupCursor, GroupDescription, TopicDescription};
 
-/// An event as people name it: `orders/3/17`.
+/// An event's address, such as `orders/3/17`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EventPlace<'a> {
+pub struct EventPlace/*=>EventAddress*/<'a> {
     /// Its topic.
     pub topic: &'a str,
-    /// Its partition as it is named: `orders/3`.
+    /// Its topic and partition, such as `orders/3`.
     pub within: &'a str,
     partition: u32,
     offset: u64,
 }
 
 impl<'a> EventPlace<'a> {
-    /// Reads what `ListDecisionsRequest.about` may say. `None`: it names no event.
+    /// Parses `ListDecisionsRequest.about`. Returns `None` if it does not name an event.
     pub fn read(about: &'a str) -> Option<EventPlace<'a>> {
-        let place = about.strip_prefix("event:").unwrap_or(about);
-        let (within, offset) = place.rsplit_once('/')?;
+        let address = about.strip_prefix("event:").unwrap_or(about);
+        let (within, offset) = address.rsplit_once('/')?;
         let (topic, partition) = within.rsplit_once('/')?;
         Some(EventPlace { topic, within, partition: partition.parse().ok()?, offset: offset.parse().ok()? })
     }
 
-    /// Whether it is there, and what each group has made of it: a sentence each. `topic`: as its owners describe it now.
-    pub fn now(&self, topic: &TopicDescription) -> Vec<String> {
+    /// Returns one sentence on whether the event is stored, and one for each group. `topic` is the current description
+    /// from its leaders.
+    pub fn now/*=>describe*/(&self, topic: &TopicDescription) -> Vec<String> {
         let name = format!("{}/{}", self.within, self.offset);
         let offset = self.offset;
         let held = topic.partitions.iter().find(|partition| partition.partition == self.partition);
@@ -100,12 +101,12 @@ mod tests {
         }
     }
 
-    fn told(about: &str, groups: Vec<GroupDescription>) -> String {
+    fn told/*=>describe*/(about: &str, groups: Vec<GroupDescription>) -> String {
         EventPlace::read(about).expect("an event").now(&topic(groups)).join("; ")
     }
 
     #[test]
-    fn an_event_is_named_by_its_place() {
+    fn parses_event_addresses() {
         let place = EventPlace { topic: "orders", within: "orders/3", partition: 3, offset: 17 };
         assert_eq!(EventPlace::read("orders/3/17"), Some(place));
         assert_eq!(EventPlace::read("event:orders/3/17"), Some(place));
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_said_whether_an_event_is_there() {
+    fn reports_whether_an_event_is_stored() {
         assert_eq!(told("orders/3/17", Vec::new()), "orders/3/17 is stored");
         assert_eq!(told("orders/3/100", Vec::new()), "there is no event orders/3/100 yet: the next offset is 100");
         assert_eq!(told("orders/3/9", Vec::new()), "orders/3/9 was deleted: the first retained offset is 10");
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_group_says_what_it_has_made_of_an_event() {
+    fn reports_the_state_of_an_event_in_each_group() {
         let none = GroupSettings::default;
         let paused = GroupSettings { paused: Some(true), ..none() };
         let filtered = GroupSettings { filter: Some("type = a".into()), ..none() };
@@ -135,8 +136,8 @@ mod tests {
             ("orders/3/25", group(none(), "shop.Billing/Handle", 0), "earlier events are also unhandled (2)"),
             ("orders/3/20", group(none(), "", 1), "it is next in line, in flight, or waiting for redelivery"),
         ] {
-            let said = told(about, vec![group]);
-            assert!(said.contains("is stored; group billing ") && said.contains(wanted), "{about}: {said}");
+            let text = told(about, vec![group]);
+            assert!(text.contains("is stored; group billing ") && text.contains(wanted), "{about}: {text}");
         }
     }
 }

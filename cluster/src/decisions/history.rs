@@ -1,4 +1,4 @@
-//! The decisions that a node still knows: the newest, within bytes.
+//! A node's most recent decisions, limited in bytes.
 
 use std::collections::VecDeque;
 
@@ -6,15 +6,15 @@ use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
 
 use crate::ids::{Millis, NodeId};
 
-/// The longest text that is kept of a decision.
+/// Longer texts are truncated.
 const TEXT_BYTES_MAX: usize = 512;
 /// Calls get one of this many parts of the capacity, and decisions about services get another. A flood of failed calls
 /// therefore evicts no ejection, and a flood of ejections evicts no election.
 const PARTS: usize = 4;
-/// The most bytes that one node answers a question with.
+/// Maximum size of one node's response to a query, in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// What a node has decided lately.
+/// A node's recent decisions.
 #[derive(Debug)]
 pub struct History {
     of_calls: Kept,
@@ -23,22 +23,22 @@ pub struct History {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Kept/*=>RecordBuffer*/ {
     records: VecDeque<DecisionRecord>,
     bytes: usize,
     bytes_max: usize,
 }
 
 impl History {
-    /// An empty one that keeps at most `bytes_max` bytes of decisions.
+    /// Creates an empty history that keeps at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> History {
         let part = bytes_max / PARTS;
         let kept = |bytes_max| Kept { records: VecDeque::new(), bytes: 0, bytes_max };
         History { of_calls: kept(part), of_services: kept(part), others: kept(bytes_max - 2 * part) }
     }
 
-    /// Keeps one more, and forgets the oldest where there is no room for it.
-    pub fn note(&mut self, now: Millis, record: DecisionRecord) {
+    /// Adds a record, and evicts the oldest of its kind if necessary.
+    pub fn note/*=>record*/(&mut self, now: Millis, record: DecisionRecord) {
         let mut record = DecisionRecord { at_ms: now.0, ..record };
         record.text.truncate(record.text.floor_char_boundary(TEXT_BYTES_MAX));
         let kept = match (record.method.is_empty(), record.service.is_empty()) {
@@ -54,17 +54,17 @@ impl History {
         }
     }
 
-    /// What it holds now, in bytes.
+    /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
         self.of_calls.bytes + self.of_services.bytes + self.others.bytes
     }
 
-    /// What matters to a question, oldest first. If that is too much for one answer, the newest of it. `me`: whose decisions
-    /// these are.
-    pub fn about(&self, asked: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
+    /// Returns the records that match a query, oldest first. If they exceed the response limit, returns the newest.
+    /// `me` is this node.
+    pub fn about(&self, query: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
         let parts = [&self.of_calls, &self.of_services, &self.others];
         let mut found: Vec<&DecisionRecord> = parts.into_iter().flat_map(|part| &part.records).collect();
-        found.retain(|record| matters(record, asked, me));
+        found.retain(|record| matters(record, query, me));
         found.sort_by_key(|record| record.at_ms);
         let mut bytes = 0;
         let fits = |record: &&&DecisionRecord| {
@@ -76,21 +76,21 @@ impl History {
     }
 }
 
-/// What a decision takes in memory.
+/// Returns a record's size in memory.
 fn bytes_of(record: &DecisionRecord) -> usize {
     let texts = [&record.text, &record.namespace, &record.service, &record.method, &record.trace];
     size_of::<DecisionRecord>() + texts.iter().map(|text| text.len()).sum::<usize>()
 }
 
-fn matters(record: &DecisionRecord, asked: &AskDecisions, me: NodeId) -> bool {
+fn matters(record: &DecisionRecord, query: &AskDecisions, me: NodeId) -> bool {
     let is_call = !record.method.is_empty();
-    let is_of_peer = record.group.is_none() && record.service.is_empty() && asked.peers.contains(&record.node);
+    let is_of_peer = record.group.is_none() && record.service.is_empty() && query.peers.contains(&record.node);
     let is_of_service =
-        !asked.service.is_empty() && (&record.namespace, &record.service) == (&asked.namespace, &asked.service);
-    record.at_ms >= asked.since_ms
+        !query.service.is_empty() && (&record.namespace, &record.service) == (&query.namespace, &query.service);
+    record.at_ms >= query.since_ms
         && (is_of_peer
             || is_of_service
-            || asked.group.is_some() && record.group == asked.group
-            || !asked.trace.is_empty() && record.trace == asked.trace
-            || asked.node != 0 && !is_call && (record.node == asked.node || me.0 == asked.node))
+            || query.group.is_some() && record.group == query.group
+            || !query.trace.is_empty() && record.trace == query.trace
+            || query.node != 0 && !is_call && (record.node == query.node || me.0 == query.node))
 }

@@ -1,4 +1,4 @@
-//! The decisions of all nodes, in one list.
+//! Merges the decisions of all nodes into one list.
 
 use weft_proto::internal::v1::DecisionRecord;
 use weft_proto::v1::Decision;
@@ -6,38 +6,38 @@ use weft_proto::v1::Decision;
 use crate::ids::{NodeId, RaftGroup};
 use crate::view::ClusterView;
 
-/// The newest decisions that an answer has.
+/// Maximum number of decisions in a response. The newest are kept.
 const DECISIONS_MAX: usize = 1_000;
-/// What a node decides of several shards within this time is told once.
+/// Identical decisions of one node about several shards within this time are combined.
 const TOGETHER_MS: i64 = 1_000;
 /// Shards that are named; the others are counted.
 const SHARDS_NAMED_MAX: usize = 5;
 
-/// Brings in order, by time, what nodes have answered. What one has decided at the same time of each of several shards, as after
-/// the death of their owner, becomes one decision.
+/// Sorts the nodes' records by time. Combines a node's identical, simultaneous decisions about several shards, as after
+/// a leader's death.
 pub fn merged(view: &ClusterView, answers: Vec<(NodeId, Vec<DecisionRecord>)>) -> Vec<Decision> {
     let of_node = |(node, records): (NodeId, Vec<DecisionRecord>)| {
         let name = view.name_of(node);
         records.into_iter().map(move |record| shown(name.clone(), record))
     };
     let mut all: Vec<Decision> = answers.into_iter().flat_map(of_node).collect();
-    // What a node has said in one millisecond stays in its order.
+    // The sort is stable, so a node's records of one millisecond keep their order.
     all.sort_by_key(|decision| decision.at_ms);
-    let mut told: Vec<Decision> = Vec::new();
+    let mut combined: Vec<Decision> = Vec::new();
     for decision in all {
-        let mut lately = told.iter_mut().rev().take_while(|last| last.at_ms + TOGETHER_MS >= decision.at_ms);
+        let mut lately = combined.iter_mut().rev().take_while(|last| last.at_ms + TOGETHER_MS >= decision.at_ms);
         match lately.find(|last| goes_with(last, &decision)) {
             Some(last) => {
                 last.shards.extend(decision.shards);
                 last.epoch = 0;
             }
-            None => told.push(decision),
+            None => combined.push(decision),
         }
     }
-    told.split_off(told.len().saturating_sub(DECISIONS_MAX))
+    combined.split_off(combined.len().saturating_sub(DECISIONS_MAX))
 }
 
-/// The same of another shard.
+/// Whether `next` is the same decision as `last`, for another shard.
 fn goes_with(last: &Decision, next: &Decision) -> bool {
     let other = |shard: &u32| !last.shards.contains(shard);
     !last.shards.is_empty()
@@ -53,7 +53,7 @@ fn shown(node: String, record: DecisionRecord) -> Decision {
     Decision { at_ms, node, text, shards, registry, epoch, service, method, trace }
 }
 
-/// What a decision is about, for people: it stands behind its text, as " (shard 3, epoch 7)". Empty if the text says it all.
+/// Formats the suffix that names a decision's subject, such as " (shard 3, epoch 7)". Empty if there is none.
 pub fn subject(decision: &Decision) -> String {
     let Decision { shards, registry, epoch, service, method, trace, .. } = decision;
     let mut parts = Vec::new();

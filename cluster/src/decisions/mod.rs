@@ -1,12 +1,13 @@
-//! Why things are as they are: what a node has decided, or seen of others, and what of that answers a question.
+//! The decision log behind `weft why`.
 //!
-//! Each node keeps its own decisions for a while, within bytes. Whoever is asked gathers those of all nodes.
+//! Each node keeps its recent decisions and observations in a size-limited [`History`]. The node that serves a
+//! [`DecisionQuery`] collects the matching records of all nodes, and merges them by time.
 
 mod event;
 mod history;
 mod merge;
-mod question;
-mod seen;
+mod question/*=>query*/;
+mod seen/*=>changes*/;
 
 pub use event::EventPlace;
 pub use history::History;

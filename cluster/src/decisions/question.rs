@@ -1,4 +1,4 @@
-//! What is asked about: read from what a person types, and told as it is now.
+//! Parses the subject of a query, and describes its current state.
 
 use weft_proto::internal::v1::AskDecisions;
 use weft_proto::v1::{Error, ErrorCode};
@@ -12,12 +12,12 @@ use crate::view::{ClusterView, MemberState};
 
 /// Hex digits of a trace's id.
 const TRACE_DIGITS: usize = 32;
-/// Instances of a service that are told one by one.
+/// Maximum number of instances that a service's description lists.
 const INSTANCES_MAX: usize = 20;
 
-/// What is asked about.
+/// The subject of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum Question/*=>DecisionQuery*/ {
     /// The registry's own group.
     Registry,
     /// A shard.
@@ -38,14 +38,15 @@ pub enum Question {
 }
 
 impl Question {
-    /// Reads what `ListDecisionsRequest.about` may say.
+    /// Parses `ListDecisionsRequest.about`.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: nothing is named, or both a node and a service. `NOT_FOUND`: there is nothing of that name.
+    /// `INVALID_ARGUMENT` if it names a whole topic, or both a node and a service. `NOT_FOUND` or `UNKNOWN_TOPIC` if
+    /// nothing has that name.
     pub fn read(view: &ClusterView, namespace: &str, about: &str) -> Result<Question, Error> {
         let namespace = names::namespace_or_default(namespace);
         let plain = ["shard:", "partition:"].iter().find_map(|kind| about.strip_prefix(*kind));
-        // What nodes decide of an event they decide of its partition.
+        // Decisions about an event are those about its partition.
         let about = EventPlace::read(about).map_or(plain.unwrap_or(about), |event| event.within);
         if let Some(name) = about.strip_prefix("node:") {
             return operate::named(view, name).map(Question::Node);
@@ -86,29 +87,29 @@ impl Question {
         }
     }
 
-    /// What nodes are asked for.
-    pub fn ask(&self, view: &ClusterView, since_ms: i64) -> AskDecisions {
-        let asked = AskDecisions { since_ms, ..AskDecisions::default() };
+    /// Builds the request that is sent to each node.
+    pub fn ask/*=>to_request*/(&self, view: &ClusterView, since_ms: i64) -> AskDecisions {
+        let request = AskDecisions { since_ms, ..AskDecisions::default() };
         match self {
             Question::Registry => {
-                AskDecisions { group: Some(RaftGroup::REGISTRY.0), peers: ids(view.registry_voters()), ..asked }
+                AskDecisions { group: Some(RaftGroup::REGISTRY.0), peers: ids(view.registry_voters()), ..request }
             }
             Question::Shard(shard) | Question::Partition(_, shard) => {
-                AskDecisions { group: Some(RaftGroup::of(*shard).0), peers: ids(view.replicas_of(*shard)), ..asked }
+                AskDecisions { group: Some(RaftGroup::of(*shard).0), peers: ids(view.replicas_of(*shard)), ..request }
             }
-            Question::Node(node) => AskDecisions { node: node.0, ..asked },
+            Question::Node(node) => AskDecisions { node: node.0, ..request },
             Question::Service { namespace, name } => {
                 let service = view.registry.service(namespace, name);
                 let instances = service.into_iter().flat_map(|service| view.registry.instances_of(service));
                 let peers = instances.map(|instance| instance.home).collect();
-                AskDecisions { namespace: namespace.clone(), service: name.clone(), peers, ..asked }
+                AskDecisions { namespace: namespace.clone(), service: name.clone(), peers, ..request }
             }
-            Question::Call(trace) => AskDecisions { trace: trace.clone(), ..asked },
+            Question::Call(trace) => AskDecisions { trace: trace.clone(), ..request },
         }
     }
 
-    /// How it is now, a sentence each.
-    pub fn now(&self, view: &ClusterView) -> Vec<String> {
+    /// Describes the subject's current state, in sentences.
+    pub fn now/*=>describe*/(&self, view: &ClusterView) -> Vec<String> {
         match self {
             Question::Registry => {
                 let led =
@@ -117,9 +118,9 @@ impl Question {
             }
             Question::Shard(shard) => of_shard(view, *shard),
             Question::Partition(name, shard) => {
-                let mut told = vec![format!("{name} is in shard {}", shard.0)];
-                told.extend(of_shard(view, *shard));
-                told
+                let mut lines = vec![format!("{name} is in shard {}", shard.0)];
+                lines.extend(of_shard(view, *shard));
+                lines
             }
             Question::Node(node) => of_node(view, *node),
             Question::Service { namespace, name } => {
@@ -167,7 +168,7 @@ fn ids(nodes: impl Iterator<Item = NodeId>) -> Vec<u64> {
     nodes.map(|node| node.0).collect()
 }
 
-/// A node with what is out of the ordinary.
+/// Formats a node's name, with its state unless it is alive.
 fn shown(view: &ClusterView, node: NodeId) -> String {
     let state = match view.members.get(&node).map(|member| member.state) {
         Some(MemberState::Suspect) => " (suspect)",
@@ -192,15 +193,15 @@ fn of_shard(view: &ClusterView, shard: ShardId) -> Vec<String> {
         Some(owner) => format!("has no owner: the last owner, {}, is not responding", shown(view, owner.node)),
         None => "has no owner yet".to_owned(),
     };
-    let mut told = vec![
+    let mut lines = vec![
         format!("shard {} {owned}", shard.0),
         format!("its replicas are on {}", list(view, view.replicas_of(shard))),
     ];
     let target = view.registry.shard(shard).map(|row| &row.target).filter(|target| !target.is_empty());
     if let Some(target) = target {
-        told.push(format!("they are moving to {}", list(view, target.iter().map(|replica| NodeId(replica.node)))));
+        lines.push(format!("they are moving to {}", list(view, target.iter().map(|replica| NodeId(replica.node)))));
     }
-    told
+    lines
 }
 
 fn of_node(view: &ClusterView, node: NodeId) -> Vec<String> {
@@ -215,22 +216,22 @@ fn of_node(view: &ClusterView, node: NodeId) -> Vec<String> {
         Some(MemberState::Down) => "is down",
         None => "has not been seen yet",
     };
-    let mut told = vec![
+    let mut lines = vec![
         format!("{} {state}", member.name),
         format!("shards owned: {}, replicas: {}", member.shards_owned, member.replicas),
     ];
     if member.draining {
-        told.push("it is draining: its replicas are moving to other nodes".into());
+        lines.push("it is draining: its replicas are moving to other nodes".into());
     }
     if member.disk_full {
-        told.push("its disk is full".into());
+        lines.push("its disk is full".into());
     }
-    told
+    lines
 }
 
 fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
     let instances = view.registry.instances_of(service);
-    let mut told: Vec<String> = instances
+    let mut lines: Vec<String> = instances
         .map(|instance| {
             let home = NodeId(instance.home);
             match (instance.healthy, view.usable(home)) {
@@ -248,17 +249,17 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
             }
         })
         .collect();
-    if told.is_empty() {
-        told.push(format!("{} has no instance", service.record().name));
+    if lines.is_empty() {
+        lines.push(format!("{} has no instance", service.record().name));
     }
-    let more = told.len().saturating_sub(INSTANCES_MAX);
-    told.truncate(INSTANCES_MAX);
+    let more = lines.len().saturating_sub(INSTANCES_MAX);
+    lines.truncate(INSTANCES_MAX);
     if more > 0 {
-        told.push(format!("and {more} more"));
+        lines.push(format!("and {more} more"));
     }
-    told.extend(
+    lines.extend(
         crate::ownership::describe(&view.registry, service)
             .map(|slots| crate::ownership::summarize(&slots).to_string()),
     );
-    told
+    lines
 }

@@ -1,4 +1,4 @@
-//! Decisions that show in what a node knows of its cluster: it compares what it knew with what it knows.
+//! Derives decision records from the differences between two views of the cluster.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use weft_proto::internal::v1::{DecisionRecord, InstanceRecord};
 use crate::ids::{NodeId, RaftGroup};
 use crate::view::{ClusterView, Member, MemberState, Owner};
 
-/// What gossip says anew of the other members.
+/// Returns records of the changes in other members' gossip state.
 pub fn of_members(
     me: NodeId,
     before: &BTreeMap<NodeId, Member>,
     now: &BTreeMap<NodeId, Member>,
 ) -> Vec<DecisionRecord> {
-    let mut told = Vec::new();
+    let mut records = Vec::new();
     for member in now.values().filter(|member| member.id != me) {
         let name = &member.name;
         let last = before.get(&member.id);
         let note = |text: String| DecisionRecord { text, node: member.id.0, ..DecisionRecord::default() };
         if last.map(|last| last.state) != Some(member.state) {
-            told.push(note(match member.state {
+            records.push(note(match member.state {
                 MemberState::Alive => format!("learns by gossip that {name} is alive"),
                 MemberState::Suspect => format!("learns by gossip that {name} is suspect"),
                 MemberState::Down => format!("learns by gossip that {name} is down"),
@@ -28,24 +28,24 @@ pub fn of_members(
         }
         if last.is_some_and(|last| last.disk_full) != member.disk_full {
             let disk = if member.disk_full { "is full: it rejects publishes" } else { "has free space again" };
-            told.push(note(format!("learns that the disk of {name} {disk}")));
+            records.push(note(format!("learns that the disk of {name} {disk}")));
         }
     }
-    told
+    records
 }
 
-/// What this node has come to own or to lead, and what it has found of the instances whose home it is.
+/// Returns records of the leaderships that this node has gained, and of changes to the instances whose home node it is.
 pub fn of_view(before: &ClusterView, now: &ClusterView) -> Vec<DecisionRecord> {
-    let mut told = Vec::new();
+    let mut records = Vec::new();
     let leads = |view: &ClusterView| view.registry_leader == Some(view.me);
     if leads(now) && !leads(before) {
         let group = Some(RaftGroup::REGISTRY.0);
-        told.push(DecisionRecord { text: "becomes the leader".into(), group, ..DecisionRecord::default() });
+        records.push(DecisionRecord { text: "becomes the leader".into(), group, ..DecisionRecord::default() });
     }
     for (shard, owner) in now.owners.iter().filter(|(_, owner)| owner.node == now.me) {
         let last = before.owners.get(shard);
         if last != Some(owner) {
-            told.push(DecisionRecord {
+            records.push(DecisionRecord {
                 text: owns(now, last),
                 node: last.map_or(0, |last| last.node.0),
                 group: Some(RaftGroup::of(*shard).0),
@@ -55,11 +55,11 @@ pub fn of_view(before: &ClusterView, now: &ClusterView) -> Vec<DecisionRecord> {
         }
     }
     let changes = now.registry.instances_since(&before.registry);
-    told.extend(changes.filter_map(|(was, is)| of_instance(now, was.map(AsRef::as_ref), is.map(AsRef::as_ref))));
-    told
+    records.extend(changes.filter_map(|(was, is)| of_instance(now, was.map(AsRef::as_ref), is.map(AsRef::as_ref))));
+    records
 }
 
-/// Why this node owns a shard that another one, or nobody, owned before.
+/// Describes how this node became a shard's leader.
 fn owns(now: &ClusterView, last: Option<&Owner>) -> String {
     match last.map(|last| last.node) {
         None => "becomes the owner; no previous owner is known".into(),
@@ -69,7 +69,7 @@ fn owns(now: &ClusterView, last: Option<&Owner>) -> String {
     }
 }
 
-/// What the home of an instance has found.
+/// Describes a change to an instance whose home node is this one.
 fn of_instance(now: &ClusterView, was: Option<&InstanceRecord>, is: Option<&InstanceRecord>) -> Option<DecisionRecord> {
     let is_home = |record: &&InstanceRecord| record.home == now.me.0;
     let Some(is) = is else {

@@ -1,4 +1,4 @@
-//! What is kept, what of it answers a question, and in which order it is told.
+//! Tests of which decisions are kept, which match a query, and how they are ordered.
 
 use std::sync::Arc;
 
@@ -106,9 +106,9 @@ fn the_newest_stay_within_bytes_and_calls_push_out_nothing_else() {
         history.note(Millis(at), of_call("t"));
         assert!(history.bytes() <= 16 << 10, "{} bytes", history.bytes());
     }
-    let about = |asked: AskDecisions| history.about(&asked, ME);
-    let asked = AskDecisions { group: Some(2), ..Default::default() };
-    assert_eq!(texts(&about(asked)), ["owns it"], "the election is still known");
+    let about = |request: AskDecisions| history.about(&request, ME);
+    let request = AskDecisions { group: Some(2), ..Default::default() };
+    assert_eq!(texts(&about(request)), ["owns it"], "the election is still known");
     let calls = about(AskDecisions { trace: "t".into(), ..Default::default() });
     assert!(calls.len() > 10 && calls.last().is_some_and(|last| last.at_ms == 9_999), "{}", calls.len());
     for at in 0..1_000 {
@@ -132,7 +132,7 @@ fn ejections_outlast_failed_calls_and_evict_no_election() {
 }
 
 #[test]
-fn a_question_gets_what_matters_to_it() {
+fn a_query_returns_the_matching_records() {
     let mut history = History::new(1 << 20);
     let of_service = DecisionRecord { text: "health".into(), method: String::new(), ..of_call("") };
     let records = [
@@ -153,7 +153,7 @@ fn a_question_gets_what_matters_to_it() {
         ("0", 0, &["n1 dead", "owns 0"]),
         ("n1", 0, &["n1 dead", "owns 1"]),
         ("n3", 0, &[]),
-        // What is asked about is the node that has noted all of it.
+        // The subject is the node that recorded all of them.
         ("n2", 0, &["n1 dead", "n9 dead", "owns 1", "owns 0", "health"]),
         ("shop.Cart", 0, &["health", "call"]),
         ("call:4bf9", 0, &["call"]),
@@ -164,7 +164,7 @@ fn a_question_gets_what_matters_to_it() {
 }
 
 #[test]
-fn what_is_asked_about_is_read_as_people_write_it() {
+fn parses_query_subjects() {
     let view = owned_by(ME, 7);
     let read = |about: &str| Question::read(&view, "", about);
     let service = || Question::Service { namespace: "default".into(), name: "shop.Cart".into() };
@@ -200,7 +200,7 @@ fn what_is_asked_about_is_read_as_people_write_it() {
 }
 
 #[test]
-fn it_is_told_how_things_are_now() {
+fn describes_the_current_state() {
     let now = |view: &ClusterView, about| Question::read(view, "", about).expect(about).now(view).join("; ");
     let ill = view(false, Owner { node: ME, epoch: Epoch(7) });
     let view = owned_by(ME, 7);
@@ -221,7 +221,7 @@ fn a_new_owner_and_another_health_are_seen_where_they_are_decided() {
     assert_eq!(texts(&found), ["becomes the owner, replacing n1, which is not responding"]);
     assert_eq!((found[0].node, found[0].group, found[0].epoch), (1, Some(2), 7));
     assert!(of_view(&taken, &taken).is_empty());
-    assert!(of_view(&taken, &owned_by(NodeId(3), 8)).is_empty(), "that is for n3 to tell");
+    assert!(of_view(&taken, &owned_by(NodeId(3), 8)).is_empty(), "n3 records that");
     let handed = of_view(&owned_by(NodeId(3), 6), &taken);
     assert_eq!(texts(&handed), ["becomes the owner, replacing n3"]);
     let ill = view(false, Owner { node: ME, epoch: Epoch(7) });
@@ -237,25 +237,25 @@ fn a_new_owner_and_another_health_are_seen_where_they_are_decided() {
 }
 
 #[test]
-fn decisions_of_all_nodes_are_told_in_order_and_the_same_of_many_shards_once() {
+fn merging_orders_by_time_and_combines_shards() {
     let view = owned_by(ME, 7);
     let at = |at_ms, record| DecisionRecord { at_ms, ..record };
     let second = vec![
-        at(10, of_node(1, "holds n1 for dead")),
+        at(10, of_node(1, "declares n1 dead")),
         at(10, of_shard(0, "stands for election")),
         at(11, of_shard(1, "stands for election")),
         at(12, DecisionRecord { epoch: 7, ..of_shard(1, "owns it") }),
         at(5_000, of_shard(1, "stands for election")),
     ];
     let third = vec![at(9, of_node(1, "suspects n1")), at(11, of_shard(1, "stands for election"))];
-    let told = merged(&view, vec![(ME, second), (NodeId(3), third)]);
-    let told: Vec<_> =
-        told.iter().map(|it| (it.at_ms, it.node.as_str(), it.text.as_str(), it.shards.as_slice(), it.epoch)).collect();
+    let decisions = merged(&view, vec![(ME, second), (NodeId(3), third)]);
+    let decisions: Vec<_> =
+        decisions.iter().map(|it| (it.at_ms, it.node.as_str(), it.text.as_str(), it.shards.as_slice(), it.epoch)).collect();
     assert_eq!(
-        told,
+        decisions,
         [
             (9, "n3", "suspects n1", &[][..], 0),
-            (10, "n2", "holds n1 for dead", &[], 0),
+            (10, "n2", "declares n1 dead", &[], 0),
             (10, "n2", "stands for election", &[0, 1], 0),
             (11, "n3", "stands for election", &[1], 0),
             (12, "n2", "owns it", &[1], 7),
@@ -265,7 +265,7 @@ fn decisions_of_all_nodes_are_told_in_order_and_the_same_of_many_shards_once() {
 }
 
 #[test]
-fn a_decision_says_what_it_is_about() {
+fn formats_the_subject_of_a_decision() {
     let of_shards = |shards: Vec<u32>, epoch| subject(&Decision { shards, epoch, ..Decision::default() });
     assert_eq!(of_shards(vec![3], 7), " (shard 3, epoch 7)");
     assert_eq!(of_shards((0..64).collect(), 0), " (shards 0, 1, 2, 3, 4 and 59 more)");

@@ -1,4 +1,4 @@
-//! Five nodes and three hundred edge nodes.
+//! Tests with five core nodes and three hundred edge nodes.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ fn edge(id: u64, follows: u64) -> NodeRecord {
     NodeRecord { id, name: format!("n{id}"), generation: 1, edge: true, follows, ..Default::default() }
 }
 
-/// What the node `me` sees: edge nodes follow whom `follows` says, and these others are not there.
+/// Returns the view of node `me`, in which `follows` gives the node that each edge node follows, and the nodes in
+/// `down` are down.
 fn view(me: u64, follows: impl Fn(u64) -> u64, down: &[u64]) -> ClusterView {
     let node = |id| match id {
         1..=CORES => NodeRecord { edge: false, ..edge(id, 0) },
@@ -40,7 +41,7 @@ fn view(me: u64, follows: impl Fn(u64) -> u64, down: &[u64]) -> ClusterView {
     }
 }
 
-/// Whom each edge node follows while these nodes are down.
+/// Returns the node that each edge node follows while these nodes are down.
 fn sources(down: &[u64]) -> BTreeMap<u64, u64> {
     let seen = view(0, |_| 1, down);
     let source = |me| source(&ClusterView { me: NodeId(me), ..seen.clone() }, 0).expect("there are others").0;
@@ -70,8 +71,8 @@ fn pings_in_a_minute() -> [u64; 2] {
         let sight = Sight { datagrams, rtt: ms(1), retired: false, idle: false, calm: true };
         ends[end].handle(now, Input::Look(sight), &mut effects);
         for effect in effects.drain(..) {
-            assert_eq!(effect, Effect::Ping, "nobody is doubted");
-            // It comes to the other end, and its receipt to this one.
+            assert_eq!(effect, Effect::Ping, "no peer is suspected");
+            // The ping reaches the other end, and its acknowledgement reaches this one.
             (pings[end], datagrams) = (pings[end] + 1, datagrams + 1);
         }
     }
@@ -92,7 +93,7 @@ fn three_hundred_edge_nodes_have_a_link_each_and_few_pings() {
 }
 
 #[test]
-fn only_those_that_have_followed_a_dead_node_turn_to_others() {
+fn only_the_followers_of_a_dead_node_switch() {
     let before = sources(&[]);
     let after = sources(&[2]);
     assert!(before.iter().all(|(edge, source)| *source == 2 || after[edge] == *source));
@@ -111,12 +112,12 @@ fn only_those_that_have_followed_a_dead_node_turn_to_others() {
         let mut seen = ClusterView { registry, ..lost.clone() };
         assert_eq!(source(&seen, 0), Some(NodeId(other)));
         seen.members.remove(&NodeId(other));
-        assert_eq!(source(&seen, 0), Some(NodeId(drained)), "there is nobody else");
+        assert_eq!(source(&seen, 0), Some(NodeId(drained)), "no other node is usable");
     }
 }
 
 #[test]
-fn an_edge_node_is_gone_when_whom_it_follows_or_the_leader_misses_it() {
+fn the_followed_node_or_the_leader_reports_a_lost_edge_node() {
     let start = origin();
     let soon = start + MISSED_MAX / 2;
     let late = start + MISSED_MAX;
@@ -128,30 +129,30 @@ fn an_edge_node_is_gone_when_whom_it_follows_or_the_leader_misses_it() {
     let seen = view(1, follows, &[]);
     assert_eq!(missed.gone(start, &seen, &all, true), []);
     assert_eq!(missed.gone(late, &seen, &all, true), []);
-    // It has lost its stream, and may be about to open another one, here or elsewhere.
+    // The edge node has lost its stream, and may be about to open another, here or elsewhere.
     let none = BTreeSet::new();
     assert_eq!(missed.gone(start, &seen, &none, false), []);
     assert_eq!(missed.gone(soon, &seen, &none, false), []);
     assert_eq!(missed.gone(late, &seen, &none, false), lost(1, vec![6]));
     assert_eq!(missed.gone(late, &seen, &all, false), []);
-    assert_eq!(missed.gone(late, &seen, &none, false), [], "it was back, and is missed anew");
+    assert_eq!(missed.gone(late, &seen, &none, false), [], "its return restarts the timeout");
     let mut dead = seen.clone();
     dead.members.get_mut(&NodeId(6)).expect("it is a member").state = MemberState::Down;
-    assert_eq!(missed.gone(late, &dead, &all, false), lost(1, vec![6]), "what is dead is not waited for");
+    assert_eq!(missed.gone(late, &dead, &all, false), lost(1, vec![6]), "a dead node is reported immediately");
 
-    // Node 2 has died, and those that follow it with it, for all that the leader knows.
+    // Node 2 has died. As far as the leader knows, so have its followers.
     let mut missed = Missed::default();
     let seen = view(1, follows, &[2]);
     assert_eq!(missed.gone(start, &seen, &all, false), []);
-    assert_eq!(missed.gone(late, &seen, &all, true), [], "who begins to lead begins to count");
-    assert_eq!(missed.gone(late + MISSED_MAX, &seen, &all, false), [], "others say nothing");
+    assert_eq!(missed.gone(late, &seen, &all, true), [], "the timeout starts with the leadership");
+    assert_eq!(missed.gone(late + MISSED_MAX, &seen, &all, false), [], "only the leader reports them");
     assert_eq!(missed.gone(late + MISSED_MAX, &seen, &all, true), []);
-    let told = missed.gone(late + MISSED_MAX * 2, &seen, &all, true);
-    assert_eq!(told, lost(2, (7..=CORES + EDGES).collect()));
+    let reported = missed.gone(late + MISSED_MAX * 2, &seen, &all, true);
+    assert_eq!(reported, lost(2, (7..=CORES + EDGES).collect()));
 }
 
 #[test]
-fn edge_nodes_are_told_of_the_others_and_of_owners() {
+fn edge_nodes_receive_members_and_owners() {
     let mut seen = view(1, |id| id % 2, &[4]);
     assert_eq!(seen.members.len() as u64, CORES + EDGES);
     assert!(seen.usable(NodeId(7)) && seen.down(NodeId(8)), "the registry knows which edge nodes are there");
@@ -164,11 +165,11 @@ fn edge_nodes_are_told_of_the_others_and_of_owners() {
     assert_eq!(owners, [(ShardId(0), owner)]);
     let states: Vec<MemberState> = members.values().map(|member| member.state).collect();
     let alive = MemberState::Alive;
-    assert_eq!(states, [alive, alive, alive, MemberState::Down, alive], "a suspect one may be in its own reach");
+    assert_eq!(states, [alive, alive, alive, MemberState::Down, alive], "the edge node may still reach a suspect node");
     assert_eq!(members[&NodeId(2)], seen.members[&NodeId(2)]);
 }
 
-/// It was no edge node before, and is drained by being one now.
+/// The node has just become an edge node, and is being drained.
 #[test]
 fn an_edge_node_that_holds_replicas_is_seen_by_gossip() {
     let state = RegistryState { nodes: vec![edge(6, 6), edge(7, 1)], ..Default::default() };

@@ -1,4 +1,4 @@
-//! Tables, and histories against what follows from them by the rules as written.
+//! Table tests, and random histories checked against a model of the rules.
 
 use proptest::prelude::*;
 
@@ -17,7 +17,7 @@ fn alone() -> Vec<Survivor> {
 }
 
 #[test]
-fn deaths_are_told_once_and_taken_back() {
+fn deaths_are_reported_once_and_retracted() {
     use Verdict::{Dead, Suspect, Up};
     let lost = |generation| vec![Change::Lost(NodeId(2), Generation(generation))];
     let steps = [
@@ -26,7 +26,7 @@ fn deaths_are_told_once_and_taken_back() {
         (3, Dead, lost(3)),
         (3, Dead, vec![]),
         (3, Up, vec![Change::Back(NodeId(2))]),
-        // It has restarted, and nobody saw it die.
+        // The peer has restarted without its death being detected.
         (5, Up, lost(4)),
         (6, Dead, lost(6)),
         (7, Up, lost(6)),
@@ -39,7 +39,7 @@ fn deaths_are_told_once_and_taken_back() {
 }
 
 #[test]
-fn a_group_whose_leader_is_dead_is_asked_about_at_once_and_others_after_a_while() {
+fn polls_immediately_only_if_the_leader_is_dead() {
     let start = origin();
     let mut effects = Vec::new();
     let mut elections = Elections::new(ME);
@@ -48,22 +48,22 @@ fn a_group_whose_leader_is_dead_is_asked_about_at_once_and_others_after_a_while(
     assert_eq!(elections.next_deadline(), Some(start + SILENCE_MAX));
     elections.handle(start, Input::Leaderless(vec![(RaftGroup(1), false), (RaftGroup(2), true)]), &mut effects);
     assert_eq!(elections.next_deadline(), Some(start));
-    let asked =
+    let polled =
         Input::Asked { group: RaftGroup(2), survivors: alone(), voters: vec![[1].into()], took: ms(30), roll: 0.0 };
-    elections.handle(start, asked, &mut effects);
+    elections.handle(start, polled, &mut effects);
     assert_eq!((elections.next_deadline(), effects.as_slice()), (Some(start + ms(80)), &[RaftGroup(2)][..]));
     elections.handle(start, Input::Leaderless(Vec::new()), &mut effects);
     assert_eq!(elections.next_deadline(), None);
 }
 
-/// What may happen to one group.
+/// An event for one Raft group.
 #[derive(Clone, Debug)]
 enum Step {
     Wait(u64),
     Leaderless { dead: bool },
     Led,
     Death,
-    Asked { took: u64, roll: f64 },
+    Asked/*=>Polled*/ { took: u64, roll: f64 },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -77,8 +77,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..120)
 }
 
-/// When the next try is due, read from the whole history backwards: from the last thing that began a count, forwards
-/// through the tries since.
+/// Returns the range in which the next attempt is due, computed from the attempts since the count was last reset.
 fn due(history: &[(u64, Step)]) -> Option<(f64, f64)> {
     let led = history.iter().rposition(|(_, step)| matches!(step, Step::Led)).map_or(0, |at| at + 1);
     let lost = led + history[led..].iter().position(|(_, step)| matches!(step, Step::Leaderless { .. }))?;
@@ -98,10 +97,10 @@ fn due(history: &[(u64, Step)]) -> Option<(f64, f64)> {
     })
 }
 
-/// Some nodes of a group whose leader has died; each learns it for itself, and asks the others over links that lose
-/// answers. Returns after how many ms one of them has won.
+/// Simulates the survivors of a group whose leader has died. Each detects the death independently, and polls the others
+/// over lossy links. Returns the time in ms until one wins.
 fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
-    /// From a request for votes to the last of them.
+    /// The time from a vote request to the last vote.
     const ELECTION_MS: u64 = 10;
     let mut rng = crate::rng::SeededRng::new(seed);
     let start = origin();
@@ -129,19 +128,19 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
             if node.next_deadline().is_none_or(|due| due > now) {
                 continue;
             }
-            // Only those who know that the leader is dead have none, and a tenth of all answers are lost.
+            // Only nodes that have detected the death are leaderless, and a tenth of all responses are lost.
             let answers = |rng: &mut crate::rng::SeededRng, other: usize| {
                 other == index || learns[other] <= now_ms && rng.below(10) > 0
             };
-            let heard =
+            let responders =
                 (0..survivors.len()).filter(|other| answers(&mut rng, *other)).map(|at| survivors[at]).collect();
             let mut stands = Vec::new();
             let took = ms(rng.below(20));
             let roll = rng.roll();
-            let asked = Input::Asked { group, survivors: heard, voters: vec![(1..=voters).collect()], took, roll };
-            node.handle(now, asked, &mut stands);
+            let polled = Input::Asked { group, survivors: responders, voters: vec![(1..=voters).collect()], took, roll };
+            node.handle(now, polled, &mut stands);
             let mine = survivors[index];
-            // Raft's rule: a majority whose logs end no later. Two who stand at once take each other's votes.
+            // Raft's rule: a majority's logs must end no later. Two simultaneous candidates split the vote.
             let wins = survivors.iter().filter(|voter| voter.last <= mine.last).count() as u64 * 2 > voters;
             if !stands.is_empty() {
                 stood = (stood.is_none() && wins).then_some((now_ms, mine.node));
@@ -153,7 +152,7 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
 
 proptest! {
     #[test]
-    fn the_next_try_is_due_when_the_history_says_so(steps in steps()) {
+    fn the_next_attempt_matches_the_model(steps in steps()) {
         let start = origin();
         let group = RaftGroup(7);
         let mut now_ms = 0;
@@ -177,8 +176,8 @@ proptest! {
                 Step::Asked { took, roll } => {
                     let took = ms(*took);
                     let roll = *roll;
-                    let asked = Input::Asked { group, survivors: alone(), voters: vec![[1].into()], took, roll };
-                    elections.handle(now, asked, &mut stands);
+                    let polled = Input::Asked { group, survivors: alone(), voters: vec![[1].into()], took, roll };
+                    elections.handle(now, polled, &mut stands);
                     prop_assert_eq!(!stands.is_empty(), !is_led, "it stands alone where there is no leader");
                 }
             }
@@ -197,7 +196,7 @@ proptest! {
         let elected = elect(seed, voters, alive);
         match alive * 2 > voters {
             true => prop_assert!(elected.is_some_and(|after| after < 5_000), "after {elected:?} ms"),
-            false => prop_assert_eq!(elected, None, "a minority elects nobody"),
+            false => prop_assert_eq!(elected, None, "a minority elects no leader"),
         }
     }
 }

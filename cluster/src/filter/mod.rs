@@ -1,8 +1,8 @@
-//! Filters: which events of a topic a subscriber wants.
+//! Subscription filters.
 //!
-//! `type = order.placed and subject = eu/* and header.tenant = acme and header.urgent and key = alice`: conditions that must
-//! all hold. What a batch's envelopes say rules most events out without decoding them; what they let through is looked at
-//! itself, for hashes may agree by chance.
+//! A filter is a list of conditions that must all hold, such as `type = order.placed and subject = eu/* and
+//! header.tenant = acme and header.urgent and key = alice`. The hashes in a batch's envelopes exclude most events
+//! without decoding them. The remaining events are decoded, because hashes can collide.
 
 pub(crate) mod glob;
 mod parse;
@@ -21,7 +21,7 @@ pub const FILTER_BYTES_MAX: usize = 1_024;
 /// Conditions of one filter.
 pub const FILTER_CONDITIONS_MAX: usize = 16;
 
-/// What an event must be like. Read from its text with `parse`, and written as text by `to_string`.
+/// A parsed filter. `parse` and `to_string` convert from and to its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
     conditions: Vec<Condition>,
@@ -35,43 +35,44 @@ enum Condition {
     Subject(String),
     Header {
         name: String,
-        /// `None`: it is there, whatever it says.
+        /// `None` requires only that the header is present.
         value: Option<String>,
     },
 }
 
 impl Filter {
-    /// That of a group; `None`: it wants all events.
+    /// Returns a group's filter, or `None` if the group receives all events.
     ///
     /// # Errors
-    /// The text is no filter.
+    /// The text is not a valid filter.
     pub fn of(settings: &GroupSettings) -> Result<Option<Filter>, FilterError> {
         Filter::parse_any(settings.filter())
     }
 
-    /// Reads a filter, where an empty text stands for none.
+    /// Parses a filter. An empty text means no filter.
     ///
     /// # Errors
-    /// As of `parse`.
+    /// As for `parse`.
     pub fn parse_any(text: &str) -> Result<Option<Filter>, FilterError> {
         if text.is_empty() { Ok(None) } else { Filter::parse(text).map(Some) }
     }
 
-    /// The places in a batch, from 0, of the events that match, in order. Records are decompressed only if one of them may.
+    /// Returns the indexes of the matching events of a batch, in order. Decompresses the records only if an envelope
+    /// may match.
     ///
     /// # Errors
-    /// They cannot be.
+    /// The records cannot be decompressed.
     pub fn pick(&self, batch: &Batch) -> Result<Vec<u32>, BatchError> {
         if !batch.envelopes().any(|envelope| self.may_match(&envelope)) {
             return Ok(Vec::new());
         }
         let events = batch.envelopes().zip(batch.records()?);
         let wanted = events.filter(|(envelope, (_, record))| self.wants(envelope, record));
-        Ok(wanted.map(|(_, (place, _))| place).collect())
+        Ok(wanted.map(|(_, (index, _))| index).collect())
     }
 
     fn wants(&self, envelope: &Envelope, record: &Bytes) -> bool {
-        // What cannot be read is shown to whoever asked: it would be lost in silence otherwise.
+        // An undecodable record matches, because it would otherwise be lost silently.
         self.may_match(envelope) && Event::decode(record.clone()).map_or(true, |event| self.matches(&event))
     }
 
@@ -99,8 +100,8 @@ impl Filter {
 
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, condition) in self.conditions.iter().enumerate() {
-            if place > 0 {
+        for (index, condition) in self.conditions.iter().enumerate() {
+            if index > 0 {
                 f.write_str(" and ")?;
             }
             match condition {

@@ -1,11 +1,11 @@
-//! The text of a filter.
+//! Parses and formats filters.
 
 use super::{Condition, FILTER_BYTES_MAX, FILTER_CONDITIONS_MAX, Filter};
 
-/// What a filter may name.
+/// The attributes that a filter can test.
 const ATTRIBUTES: &str = "type, key, subject or header.NAME";
 
-/// A text that is no filter: where, and what would be right.
+/// A syntax error in a filter, with its position and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid filter at character {at}: {message}")]
 pub struct FilterError {
@@ -19,7 +19,7 @@ impl Filter {
     /// Reads a filter.
     ///
     /// # Errors
-    /// The text is none, is longer than `FILTER_BYTES_MAX`, or has more than `FILTER_CONDITIONS_MAX` conditions.
+    /// The text is malformed, is longer than `FILTER_BYTES_MAX`, or has more than `FILTER_CONDITIONS_MAX` conditions.
     pub fn parse(text: &str) -> Result<Filter, FilterError> {
         let mut reader = Reader { text, at: 0 };
         if text.len() > FILTER_BYTES_MAX {
@@ -45,7 +45,7 @@ impl Filter {
     }
 }
 
-/// A value or a name as it is written: in quotes where it would not be read as it is.
+/// Formats a value or name, in quotes if it would otherwise parse differently.
 pub(super) fn written(value: &str) -> String {
     let plain = |c: char| !c.is_whitespace() && !matches!(c, '"' | '\\' | '=');
     if !value.is_empty() && value.chars().all(plain) {
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         &self.text[self.at..]
     }
 
-    fn wrong(&self, message: impl Into<String>) -> FilterError {
+    fn wrong/*=>error*/(&self, message: impl Into<String>) -> FilterError {
         FilterError { at: self.text[..self.at].chars().count() + 1, message: message.into() }
     }
 
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
         self.at = self.text.len() - self.rest().trim_start().len();
     }
 
-    /// What comes before a character that ends it.
+    /// Consumes the text up to the first character for which `ends` is true.
     fn word(&mut self, ends: impl Fn(char) -> bool) -> &'a str {
         let rest = self.rest();
         let word = &rest[..rest.find(ends).unwrap_or(rest.len())];
@@ -121,20 +121,20 @@ impl<'a> Reader<'a> {
         self.text("a value", char::is_whitespace)
     }
 
-    /// A text that ends where `ends` says so, or one in quotes.
-    fn text(&mut self, what: &str, ends: impl Fn(char) -> bool) -> Result<String, FilterError> {
+    /// Consumes a quoted text, or an unquoted one up to the first character for which `ends` is true.
+    fn text(&mut self, expected: &str, ends: impl Fn(char) -> bool) -> Result<String, FilterError> {
         if !self.rest().starts_with('"') {
             let word = self.word(ends);
-            let missing = || self.wrong(format!("{what} is missing; write an empty one as \"\""));
+            let missing = || self.wrong(format!("{expected} is missing; write an empty one as \"\""));
             return if word.is_empty() { Err(missing()) } else { Ok(word.to_owned()) };
         }
         let mut text = String::new();
         let mut escaped = false;
-        for (place, c) in self.rest().char_indices().skip(1) {
+        for (index, c) in self.rest().char_indices().skip(1) {
             match c {
                 '\\' if !escaped => escaped = true,
                 '"' if !escaped => {
-                    self.at += place + 1;
+                    self.at += index + 1;
                     return Ok(text);
                 }
                 _ => {

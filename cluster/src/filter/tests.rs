@@ -1,4 +1,4 @@
-//! Which events a filter takes, and which filters are refused.
+//! Tests of filter matching and parsing.
 
 use proptest::prelude::*;
 use weft_batch::{Compression, Limits, Packer};
@@ -41,7 +41,7 @@ fn conditions_must_all_hold() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn errors_name_the_problem_and_its_position() {
     let many = ["key = a"; FILTER_CONDITIONS_MAX + 1].join(" and ");
     let long = format!("key = {}", "é".repeat(FILTER_BYTES_MAX));
     for (text, at, message) in [
@@ -64,7 +64,7 @@ fn what_is_wrong_is_said_with_its_place() {
     }
 }
 
-/// What `*` means, at any cost.
+/// A naive reference implementation of glob matching.
 fn like(pattern: &[char], text: &[char]) -> bool {
     match (pattern.split_first(), text.split_first()) {
         (None, _) => text.is_empty(),
@@ -89,20 +89,20 @@ fn condition() -> impl Strategy<Value = Condition> {
 
 proptest! {
     #[test]
-    fn a_pattern_matches_what_it_means(pattern in "[ab*é]{0,6}", text in "[abé]{0,8}") {
+    fn globs_match_the_reference(pattern in "[ab*é]{0,6}", text in "[abé]{0,8}") {
         let chars = |text: &str| text.chars().collect::<Vec<_>>();
         prop_assert_eq!(glob::matches(&pattern, &text), like(&chars(&pattern), &chars(&text)));
     }
 
     #[test]
-    fn what_is_written_is_read_again(conditions in proptest::collection::vec(condition(), 1..5)) {
+    fn formatting_round_trips(conditions in proptest::collection::vec(condition(), 1..5)) {
         let filter = Filter { conditions };
         prop_assert_eq!(Filter::parse(&filter.to_string()), Ok(filter));
     }
 
-    /// Envelopes rule nothing out that matches.
+    /// The envelope check never excludes a matching event.
     #[test]
-    fn a_batch_is_picked_from_as_its_events_say(
+    fn pick_selects_exactly_the_matching_events(
         conditions in proptest::collection::vec(condition(), 1..3),
         events in proptest::collection::vec((value(), value(), value(), value(), value()), 1..20),
     ) {

@@ -1,8 +1,9 @@
-//! The way of an event as an absorbing Markov chain: generated, transported, handled, and then consumed, parked or expired.
+//! The lifecycle of an event as an absorbing Markov chain: generated, transported, handled, and then consumed, parked
+//! or expired.
 
 use super::Counts;
 
-/// States that an event leaves again.
+/// The transient states.
 const GENERATED: usize = 0;
 const TRANSPORTED: usize = 1;
 const HANDLED: usize = 2;
@@ -10,38 +11,38 @@ const STATES: usize = 3;
 /// Consumed, parked, expired.
 const ENDS: usize = 3;
 
-/// What becomes of events, step by step: measured probabilities and mean times.
+/// The measured transition probabilities and mean times of a group's events.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Journey {
-    /// From when an event happened until it was stored, in seconds.
+pub struct Journey/*=>Lifecycle*/ {
+    /// From an event's own timestamp until it is stored, in seconds.
     pub transport_s: f64,
-    /// From when it was stored, or had failed, until a consumer began with it.
+    /// From being stored, or from a failure, until a consumer starts on it, in seconds.
     pub wait_s: f64,
-    /// While a consumer had it.
+    /// Processing time at the consumer, in seconds.
     pub work_s: f64,
-    /// How likely it expires each time it waits.
+    /// The probability of expiring during each wait.
     pub expires: f64,
-    /// How likely it goes back to wait after a consumer had it.
+    /// The probability that a delivery fails and is retried.
     pub returns: f64,
-    /// How likely it is given up then.
+    /// The probability that a delivery ends with parking.
     pub parks: f64,
 }
 
-/// Where the way of an event leads in the end.
+/// The expected outcome of an event's lifecycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Way {
-    /// The probabilities of the three ends; together 1.
+pub struct Way/*=>LifecycleOutcome*/ {
+    /// The probabilities of the three final states add up to 1.
     pub consumed: f64,
     pub parked: f64,
     pub expired: f64,
-    /// How often consumers are given an event, on average.
+    /// The mean number of deliveries.
     pub deliveries: f64,
-    /// From when it happened until its end, in seconds, on average.
+    /// The mean time from an event's own timestamp to its final state, in seconds.
     pub time_s: f64,
 }
 
 impl Journey {
-    /// As counted. `None` while nothing has come to an end.
+    /// Estimates the chain from counts. Returns `None` until an event has reached a final state.
     pub fn of(counts: &Counts) -> Option<Journey> {
         let worked_on = counts.consumed + counts.returned + counts.parked;
         let waited = worked_on + counts.expired;
@@ -60,8 +61,8 @@ impl Journey {
         })
     }
 
-    /// Where it leads. `None` if no event ever comes to an end: each one is returned.
-    pub fn way(&self) -> Option<Way> {
+    /// Solves the chain. Returns `None` if no event ever finishes, because every delivery is retried.
+    pub fn way/*=>outcome*/(&self) -> Option<Way> {
         let mut steps = [[0.0; STATES]; STATES];
         steps[GENERATED][TRANSPORTED] = 1.0;
         steps[TRANSPORTED][HANDLED] = 1.0 - self.expires;
@@ -82,9 +83,9 @@ impl Journey {
     }
 }
 
-/// How often an event that begins in the first state is in each: the first row of the fundamental matrix (I - Q)^-1.
+/// Returns the expected visits to each state, from the first state: the first row of the fundamental matrix (I - Q)^-1.
 ///
-/// Found by elimination in (I - Q)^T n = e. `None` if some state is never left for good.
+/// Solves (I - Q)^T n = e by elimination. Returns `None` if the chain is not absorbing.
 fn visits(steps: [[f64; STATES]; STATES]) -> Option<[f64; STATES]> {
     let mut rows = [[0.0; STATES + 1]; STATES];
     for (row, values) in rows.iter_mut().enumerate() {
@@ -94,7 +95,7 @@ fn visits(steps: [[f64; STATES]; STATES]) -> Option<[f64; STATES]> {
     }
     rows[GENERATED][STATES] = 1.0;
     for pivot in 0..STATES {
-        // I - Q is diagonally dominant, so no rows need to change places.
+        // I - Q is diagonally dominant, so no pivoting is needed.
         let scale = rows[pivot][pivot];
         if scale.abs() < 1e-12 {
             return None;

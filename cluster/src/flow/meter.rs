@@ -1,4 +1,4 @@
-//! What is measured of a group at an owner, in this process's time.
+//! Measures a group's events on a shard leader, with the monotonic clock.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -6,34 +6,35 @@ use std::time::{Duration, Instant};
 
 use crate::delivery::{ConsumerId, ProposedRange};
 
-/// What is counted covers between one and two of these.
+/// The counts cover between one and two of these periods.
 pub const PERIOD: Duration = Duration::from_secs(30);
-/// Events of a partition that are all timed in each period. Of more than that one in [`STRIDE`] is: timing costs as much as dispatching.
+/// The number of events per partition and period that are all timed. Beyond it only one in [`STRIDE`] is, because
+/// timing costs as much as dispatching.
 const TIMED_MAX: u64 = 1_000;
 const STRIDE: u64 = 16;
 
-/// What has become of a group's events within a while.
+/// The outcomes of a group's events within a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Stored in the partition, for all groups.
     pub stored: u64,
-    /// Events that were given out for the first time, of those that were timed.
+    /// Timed events that were delivered for the first time.
     pub arrived: u64,
-    /// Of those, from when they happened until they were stored, together.
+    /// The total time of the `arrived` events from their own timestamps until they were stored.
     pub transport: Duration,
     /// Acked by consumers.
     pub consumed: u64,
-    /// How many of the acked ones were timed: all, while they are few.
+    /// The number of acked events that were timed. At low rates, all are.
     pub timed: u64,
-    /// Of those, from when they were stored until their ack, together.
+    /// The total time of the `timed` events from being stored until their ack.
     pub response: Duration,
-    /// Of that, while consumers worked on them and not on others before them.
+    /// The part of `response` in which consumers processed these events, rather than earlier ones.
     pub worked: Duration,
-    /// Deliveries that failed, and whose events were to be given out again.
+    /// Failed deliveries that are retried.
     pub returned: u64,
     pub parked: u64,
     pub expired: u64,
-    /// Passed over by the group's filter.
+    /// Excluded by the group's filter.
     pub skipped: u64,
 }
 
@@ -69,9 +70,9 @@ pub struct Timed {
     pub work: Duration,
 }
 
-/// A timed event that a consumer has.
+/// A timed event in flight.
 #[derive(Clone, Copy, Debug)]
-struct Out {
+struct Out/*=>TimedDelivery*/ {
     stored: Instant,
     given: Instant,
 }
@@ -81,29 +82,28 @@ struct Partition {
     out: BTreeMap<u64, Out>,
     /// Events with consumers, timed or not.
     in_flight: usize,
-    /// The next offset to be given, when it was last looked at.
+    /// The partition's end offset at the last observation.
     end: Option<u64>,
-    /// Of the period that goes on, and of the one before.
+    /// The previous period, then the current one.
     counts: [Counts; 2],
 }
 
 /// Measures one group on one shard.
 #[derive(Debug)]
 pub struct Meter {
-    /// When the period before began, and the one that goes on.
+    /// The starts of the previous period and of the current one.
     began: [Instant; 2],
     partitions: BTreeMap<u32, Partition>,
-    /// Since when each consumer has been able to work on what it was given last.
+    /// The time of each consumer's last ack, since when it can work on later events.
     free: BTreeMap<ConsumerId, Instant>,
 }
 
 impl Meter {
-    /// Begins now.
     pub fn new(now: Instant) -> Meter {
         Meter { began: [now; 2], partitions: BTreeMap::new(), free: BTreeMap::new() }
     }
 
-    /// What has become of a partition's events, over which time, and how many are out.
+    /// Returns a partition's counts, the time that they cover, and the number of events in flight.
     pub fn read(&mut self, now: Instant, partition: u32) -> (Counts, Duration, usize) {
         self.turn(now);
         let over = now.saturating_duration_since(self.began[0]);
@@ -113,7 +113,7 @@ impl Meter {
         (counts, over, partition.in_flight)
     }
 
-    /// Where a partition ends now, and how many of its events are with consumers.
+    /// Records a partition's end offset and its number of events in flight.
     pub fn seen(&mut self, now: Instant, partition: u32, end: u64, in_flight: usize) {
         let partition = self.partition(now, partition);
         let before = partition.end.replace(end).unwrap_or(end);
@@ -121,9 +121,9 @@ impl Meter {
         partition.in_flight = in_flight;
     }
 
-    /// An event goes to a consumer, so long after it was stored. `transport`: how long it had taken until then, if this is
-    /// the first time.
-    pub fn given(
+    /// Records a delivery, `since_stored` after the event was stored. For a first delivery, `transport` is the time
+    /// from the event's own timestamp until it was stored.
+    pub fn given/*=>delivered*/(
         &mut self,
         now: Instant,
         partition: u32,
@@ -144,8 +144,8 @@ impl Meter {
         }
     }
 
-    /// A consumer has acked these events together. It has worked on them since it acked others, or since
-    /// it got the first: what waited at a consumer did not keep it busy. Returns those that were timed.
+    /// Records events that a consumer acked together, and returns the timed ones. Its work on them began at its
+    /// previous ack or at their first delivery, whichever is later: time queued at the consumer is not work.
     pub fn acked(&mut self, now: Instant, consumer: ConsumerId, ranges: &[ProposedRange]) -> Vec<Timed> {
         let mut timed = Vec::new();
         let mut events = 0;
@@ -176,23 +176,23 @@ impl Meter {
         self.count(now, partition).returned += 1;
     }
 
-    /// An event was given up.
+    /// Records a parked event.
     pub fn parked(&mut self, now: Instant, partition: u32, offset: u64) {
         self.partition(now, partition).out.remove(&offset);
         self.count(now, partition).parked += 1;
     }
 
-    /// An event was not given out any more.
+    /// Records an expired event.
     pub fn expired(&mut self, now: Instant, partition: u32) {
         self.count(now, partition).expired += 1;
     }
 
-    /// The filter has passed events over.
+    /// Records events that the filter excluded.
     pub fn skipped(&mut self, now: Instant, partition: u32, events: u64) {
         self.count(now, partition).skipped += events;
     }
 
-    /// Events are handled, whoever said so: they are with nobody any more.
+    /// Stops timing events that were settled in any way.
     pub fn settled(&mut self, partition: u32, first: u64, last: u64) {
         if let Some(partition) = self.partitions.get_mut(&partition) {
             take(&mut partition.out, first, last);
@@ -213,7 +213,7 @@ impl Meter {
         self.partitions.entry(partition).or_default()
     }
 
-    /// Begins a new period once this one is over, and forgets the one before.
+    /// Starts a new period if the current one has ended, and drops the previous one.
     fn turn(&mut self, now: Instant) {
         let age = now.saturating_duration_since(self.began[1]);
         if age < PERIOD {
@@ -228,7 +228,7 @@ impl Meter {
     }
 }
 
-/// Takes out what lies within these offsets.
+/// Removes and returns the events within first..=last.
 fn take(out: &mut BTreeMap<u64, Out>, first: u64, last: u64) -> Vec<Out> {
     let offsets: Vec<u64> = out.range(first..=last).map(|(offset, _)| *offset).collect();
     offsets.iter().filter_map(|offset| out.remove(offset)).collect()

@@ -1,10 +1,10 @@
-//! How events flow through a group, and what queueing theory says of it: the M/M/c queue ([`Queue`]), the way of an event as a Markov chain
-//! ([`Journey`]), and what is measured for both ([`Meter`]).
+//! Queueing analysis of a consumer group: an M/M/c queue ([`Queue`]), the lifecycle of an event as a Markov chain
+//! ([`Lifecycle`]), and the measurements for both ([`Meter`]).
 //!
 //! Sources: L. Kleinrock, Queueing Systems, Volume 1, sections 3.5 and 5.10 (M/M/m, Erlang C); D. Gross et al., Fundamentals of Queueing
 //! Theory, section 2.3 (the distribution of response times); J. G. Kemeny and J. L. Snell, Finite Markov Chains, chapter 3 (absorbing chains).
 
-mod journey;
+mod journey/*=>lifecycle*/;
 mod meter;
 mod queue;
 mod report;

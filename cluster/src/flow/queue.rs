@@ -1,9 +1,9 @@
 //! The M/M/c queue: arrivals at random, service times distributed exponentially, `c` servers and one queue.
 
-/// The most servers that are reckoned with.
+/// The largest number of servers that the model considers.
 pub const SERVERS_MAX: u32 = 100_000;
 
-/// A queue in its steady state: it exists only if less arrives than can be handled.
+/// A queue in its steady state, which exists only if the arrival rate is below the total service rate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Queue {
     /// lambda.
@@ -18,8 +18,8 @@ pub struct Queue {
 impl Queue {
     /// `service_s`: the mean time that a server spends on an event, in seconds.
     ///
-    /// `None` without servers, without a service time, and if as much arrives as `servers` can handle, or more: the queue then grows
-    /// for ever.
+    /// Returns `None` without servers or a service time, and if the arrival rate reaches the total service rate,
+    /// because the queue then grows without limit.
     pub fn new(arrivals_per_s: f64, service_s: f64, servers: u32) -> Option<Queue> {
         let is_known = arrivals_per_s >= 0.0 && service_s > 0.0 && service_s.is_finite();
         let load = arrivals_per_s * service_s;
@@ -30,11 +30,11 @@ impl Queue {
         Some(Queue { arrivals_per_s, served_per_s: service_s.recip(), servers, waits })
     }
 
-    /// The queue whose mean response time is `response_s` seconds, where it is not known how much of that is service.
+    /// Returns the queue whose mean response time is `response_s` seconds, for when the service time is unknown.
     ///
-    /// `None` without servers or without a response time.
+    /// Returns `None` without servers or a response time.
     pub fn responding_in(arrivals_per_s: f64, response_s: f64, servers: u32) -> Option<Queue> {
-        // A longer service never makes the response shorter, and is never longer than it.
+        // Bisection: the response time grows with the service time, and is never below it.
         let mut low = 0.0;
         let mut high = response_s;
         for _ in 0..60 {
@@ -83,7 +83,7 @@ impl Queue {
         while self.later_than(high) > later {
             (low, high) = (high, high * 2.0);
         }
-        // 60 halvings leave nothing of the difference that a float could show.
+        // 60 halvings exhaust the precision of a float.
         for _ in 0..60 {
             let middle = f64::midpoint(low, high);
             if self.later_than(middle) > later { low = middle } else { high = middle }
@@ -98,7 +98,7 @@ impl Queue {
             Queue::new(arrivals_per_s, service_s, *servers)
                 .is_some_and(|queue| queue.response_within_s(share) <= response_s)
         };
-        // More servers never make it slower. Doubled until it is enough, then halved between.
+        // More servers are never slower, so double the count until it suffices, then bisect.
         let mut enough = 1;
         while !is_enough(&enough) {
             enough = (enough < SERVERS_MAX).then(|| (enough * 2).min(SERVERS_MAX))?;
@@ -111,7 +111,7 @@ impl Queue {
         Some(enough)
     }
 
-    /// What could be handled beyond what arrives, per second.
+    /// Returns the spare capacity, in events per second.
     fn spare(&self) -> f64 {
         f64::from(self.servers) * self.served_per_s - self.arrivals_per_s
     }
@@ -120,7 +120,7 @@ impl Queue {
     fn later_than(&self, time_s: f64) -> f64 {
         let in_service = (-self.served_per_s * time_s).exp();
         let difference = self.spare() - self.served_per_s;
-        // Where both are equally fast the general term is 0 / 0.
+        // If both rates are equal, the general term is 0 / 0.
         let waited = match difference.abs() < 1e-9 * self.served_per_s {
             true => self.served_per_s * time_s,
             false => -self.served_per_s * (-difference * time_s).exp_m1() / difference,
@@ -129,7 +129,8 @@ impl Queue {
     }
 }
 
-/// How likely an arrival finds all servers busy, by the recursion of Erlang B, which no number of servers makes overflow. `load`: lambda / mu.
+/// Returns the probability that an arrival finds all servers busy. Uses the Erlang B recursion, which cannot overflow.
+/// `load` is lambda / mu.
 fn erlang_c(load: f64, servers: u32) -> f64 {
     let blocked = (1..=servers).fold(1.0, |blocked, server| load * blocked / (f64::from(server) + load * blocked));
     let utilisation = load / f64::from(servers);

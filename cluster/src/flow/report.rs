@@ -1,4 +1,4 @@
-//! What clients are told of a group's flow.
+//! Builds the flow report of a group for clients.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use weft_proto::v1::{EventsWay, FlowPrediction, GroupFlow};
 
 use super::{Counts, Journey, Queue};
 
-/// The share of events that `consumers_needed` and `response_p99_ms` are about.
+/// The percentile of `consumers_needed` and `response_p99_ms`.
 const SHARE: f64 = 0.99;
 
-/// The flow of a group whose partitions were measured so, by the shard that they are in. `lag`: its events that are not acked.
-/// `response_ms`: as of the request.
+/// Builds a group's report from its partitions' counts, grouped by shard. `lag` is the number of unacked events, and
+/// `response_ms` the requested target response time.
 pub fn report(group: &str, shards: &[Vec<FlowCounts>], lag: u64, consumers: u32, response_ms: u32) -> GroupFlow {
     let partitions = || shards.iter().flatten();
     let per_s =
@@ -49,10 +49,11 @@ fn over_ms(counts: &FlowCounts) -> f64 {
     counts.over_ms.max(1) as f64
 }
 
-/// The mean time that a consumer works on an event: the time that consumers are busy, by what they get done in it.
+/// Returns the mean processing time per event: the consumers' busy time divided by their throughput.
 ///
-/// Each shard sees a consumer busy while it has an event of that shard, also while it works on one of another. So their shares do not add
-/// up: a consumer is idle when it is so for every shard, and these are taken for independent.
+/// A shard sees a consumer as busy while it holds one of that shard's events, even if it is working on another shard's.
+/// The shares therefore do not add up. A consumer is idle only if it is idle for every shard, and the shards are
+/// assumed to be independent.
 fn service_s(shards: &[Vec<FlowCounts>], consumers: u32, consumed_per_s: f64) -> f64 {
     if consumed_per_s == 0.0 {
         return 0.0;
@@ -70,7 +71,7 @@ fn service_s(shards: &[Vec<FlowCounts>], consumers: u32, consumed_per_s: f64) ->
     (1.0 - idle) * consumers / consumed_per_s
 }
 
-/// Stored events that the group's filter lets through, by the share of those that it has looked at.
+/// Estimates the stored events that pass the group's filter, from the share of the processed events that did.
 fn wanted(counts: &FlowCounts) -> f64 {
     let taken = counts.consumed + counts.parked + counts.expired;
     let looked_at = taken + counts.skipped;
@@ -88,7 +89,7 @@ fn prediction(queue: &Queue) -> FlowPrediction {
     }
 }
 
-fn way(journey: &Journey) -> Option<EventsWay> {
+fn way/*=>lifecycle_report*/(journey: &Journey) -> Option<EventsWay> {
     let way = journey.way()?;
     Some(EventsWay {
         transport_ms: journey.transport_s * 1e3,
@@ -119,7 +120,7 @@ impl From<&FlowCounts> for Counts {
 }
 
 impl Counts {
-    /// For other nodes: counted over so long, with so many events in flight now.
+    /// Converts the counts for other nodes. They cover the duration `over`.
     pub fn to_proto(&self, over: Duration, in_flight: usize) -> FlowCounts {
         let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         FlowCounts {

@@ -1,4 +1,4 @@
-//! The formulas beside a queue that is simulated, and what is measured.
+//! Tests of the formulas against a simulated queue, and of the meter.
 
 use std::collections::BinaryHeap;
 use std::time::Duration;
@@ -22,10 +22,10 @@ fn a_single_server_is_the_queue_of_the_textbook() {
 }
 
 #[test]
-fn several_servers_wait_as_the_tables_of_erlang_say() {
-    // Erlang C: 2 erlang at 3 servers 0.4444, 10 at 12 0.4494; 2 at 2 never come to rest.
+fn several_servers_match_the_erlang_tables() {
+    // Erlang C is 0.4444 for 2 erlang on 3 servers, and 0.4494 for 10 on 12. 2 erlang on 2 servers has no steady state.
     for (load, servers, waits) in [(2.0, 3, 0.444_444), (10.0, 12, 0.449_39)] {
-        let queue = Queue::new(load, 1.0, servers).expect("it comes to rest");
+        let queue = Queue::new(load, 1.0, servers).expect("a steady state");
         assert!(near(queue.waiting_probability(), waits, 1e-4), "{queue:?}");
     }
     assert_eq!(Queue::new(2.0, 1.0, 2), None);
@@ -44,7 +44,7 @@ fn the_fewest_servers_are_found() {
     assert_eq!(Queue::servers_for(0.0, 0.1, 0.99, 1.0), Some(1));
 }
 
-/// Mean wait, mean response and its 99th percentile of so many events, simulated.
+/// Simulates `events` events, and returns the mean wait, the mean response time and its 99th percentile.
 fn simulated(arrivals_per_s: f64, service_s: f64, servers: usize, events: usize) -> [f64; 3] {
     let mut rng = SeededRng::new(17);
     let mut exponential = |mean: f64| -mean * (1.0 - rng.roll()).ln();
@@ -68,9 +68,9 @@ fn simulated(arrivals_per_s: f64, service_s: f64, servers: usize, events: usize)
 }
 
 #[test]
-fn a_simulated_queue_does_what_the_formulas_say() {
+fn a_simulated_queue_matches_the_formulas() {
     for (arrivals_per_s, service_s, servers) in [(7.0, 0.1, 1), (24.0, 0.1, 3), (90.0, 0.1, 10), (10.0, 0.1, 2)] {
-        let queue = Queue::new(arrivals_per_s, service_s, servers).expect("it comes to rest");
+        let queue = Queue::new(arrivals_per_s, service_s, servers).expect("a steady state");
         let have = simulated(arrivals_per_s, service_s, servers as usize, 300_000);
         let want = [queue.wait_s(), queue.response_s(), queue.response_within_s(0.99)];
         assert!(have.iter().zip(want).all(|(have, want)| near(*have, want, 0.05)), "{queue:?}: {have:?}, not {want:?}");
@@ -78,8 +78,8 @@ fn a_simulated_queue_does_what_the_formulas_say() {
 }
 
 #[test]
-fn the_way_of_an_event_ends_as_its_steps_say() {
-    // Half of the deliveries fail, of which a fifth is parked; a tenth of what waits expires.
+fn the_lifecycle_outcome_follows_from_its_transitions() {
+    // Half of the deliveries fail, a fifth of the failures are parked, and a tenth of the waits expire.
     let journey = Journey { transport_s: 1.0, wait_s: 2.0, work_s: 3.0, expires: 0.1, returns: 0.4, parks: 0.1 };
     let way = journey.way().expect("it has an end");
     // Visits to `handled`: h = 0.9 (1 + 0.4 h).
@@ -97,7 +97,7 @@ fn acked(first: u64, last: u64) -> [ProposedRange; 1] {
 }
 
 #[test]
-fn a_consumer_works_on_one_event_after_the_other() {
+fn work_time_excludes_queueing_at_the_consumer() {
     let begin = origin();
     let at = |ms| begin + Duration::from_millis(ms);
     let ms = Duration::from_millis;
@@ -109,7 +109,7 @@ fn a_consumer_works_on_one_event_after_the_other() {
         meter.given(at(10), 0, offset, ms(5), Some(ms(2)));
     }
     meter.acked(at(20), consumer, &acked(0, 0));
-    // Ten for each of these, though they were given out at 10.
+    // Each took 10 ms of work, although both were delivered at 10 ms.
     assert_eq!(meter.acked(at(40), consumer, &acked(1, 2)), [Timed { response: ms(35), work: ms(10) }; 2]);
     let (counts, over, out) = meter.read(at(50), 0);
     let expected = Counts {
@@ -129,7 +129,7 @@ fn a_consumer_works_on_one_event_after_the_other() {
 }
 
 #[test]
-fn what_is_long_past_counts_no_more() {
+fn old_periods_are_dropped() {
     let begin = origin();
     let mut meter = Meter::new(begin);
     meter.given(begin, 3, 7, Duration::ZERO, None);
@@ -171,10 +171,10 @@ fn a_report_adds_partitions_up_and_predicts() {
         skipped: 300,
         ..Counts::default()
     };
-    // Half of what is stored is for the group: 20 events a second, on two partitions; 0.1 s each, for three consumers.
+    // Half of the stored events pass the filter: 20 per second over two partitions, at 0.1 s each, for three consumers.
     let partition = counts.to_proto(Duration::from_secs(30), 2);
     let flow = report("billing", &[vec![partition; 2]], 9, 3, 600);
-    let queue = Queue::new(20.0, 0.1, 3).expect("it comes to rest");
+    let queue = Queue::new(20.0, 0.1, 3).expect("a steady state");
     let have =
         [flow.arrivals_per_s, flow.consumed_per_s, flow.service_ms, flow.utilisation, flow.wait_ms, flow.response_ms];
     assert!(have.iter().zip([20.0, 20.0, 100.0, 2.0 / 3.0, 50.0, 150.0]).all(|(have, want)| near(*have, want, 1e-6)));

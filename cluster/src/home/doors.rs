@@ -1,37 +1,37 @@
-//! Where nodes themselves answer: no instance can be there.
+//! Detects instance addresses that point at a Weft node's own listeners.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::view::{ClusterView, MemberState};
 
-/// The node's door that an instance's address leads to, if one is known to be there: calls sent there would come back.
+/// Describes the node listener that an instance's address leads to, if any. Calls to such an instance would loop.
 ///
-/// `own`: where this node listens. `found`: what the address's name resolves to. `None` says little: a node may be
-/// reached by addresses that nobody here knows.
-pub fn door_at(view: &ClusterView, own: &[SocketAddr], address: &str, found: &[SocketAddr]) -> Option<String> {
+/// `own` are this node's listen addresses, and `found` the addresses that `address` resolves to. `None` is no
+/// guarantee, because a node may be reachable at addresses that are unknown here.
+pub fn door_at/*=>node_listener_at*/(view: &ClusterView, own: &[SocketAddr], address: &str, found: &[SocketAddr]) -> Option<String> {
     let found: Vec<SocketAddr> = found.iter().map(meant).collect();
     let others = view.members.values().filter(|member| member.state != MemberState::Left);
-    let told = others.flat_map(|member| {
-        let doors = [("clients", &member.client_address), ("other nodes", &member.peer_address)];
-        doors.map(|(whom, door)| (whom, &member.name, door))
+    let advertised = others.flat_map(|member| {
+        let listeners = [("clients", &member.client_address), ("other nodes", &member.peer_address)];
+        listeners.map(|(audience, listener)| (audience, &member.name, listener))
     });
-    let is_at = |door: &str| door == address || door.parse().is_ok_and(|door| found.contains(&meant(&door)));
-    let other = told.into_iter().find(|(_, _, door)| is_at(door));
-    let other = other.map(|(whom, name, _)| format!("node {name}, for {whom}"));
+    let is_at = |listener: &str| listener == address || listener.parse().is_ok_and(|listener| found.contains(&meant(&listener)));
+    let other = advertised.into_iter().find(|(_, _, listener)| is_at(listener));
+    let other = other.map(|(audience, name, _)| format!("node {name}, for {audience}"));
     other.or_else(|| {
         let listens = |at: &SocketAddr| own.iter().any(|own| reaches(at, own));
         found.iter().any(listens).then(|| format!("this node, {}", view.name_of(view.me)))
     })
 }
 
-/// Whether connections made on this machine to `at` come to who listens on `own`.
+/// Whether a connection from this machine to `at` reaches the listener on `own`.
 fn reaches(at: &SocketAddr, own: &SocketAddr) -> bool {
     let all = own.ip().is_unspecified() && at.ip().is_loopback();
     at.port() == own.port() && (all || at.ip() == meant(own).ip())
 }
 
-/// The address in its plain form: that of no interface is this machine's own.
-fn meant(at: &SocketAddr) -> SocketAddr {
+/// Returns the canonical form of an address. The unspecified address means localhost.
+fn meant/*=>canonical*/(at: &SocketAddr) -> SocketAddr {
     let ip = match at.ip().to_canonical() {
         ip if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         ip => ip,
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_a_node_is_told() {
+    fn detects_node_addresses() {
         let own = ["0.0.0.0:9090", "127.0.0.1:9091", "10.0.0.1:9080"].map(|own| own.parse().expect("an address"));
         let table = [
             ("10.0.0.1:9090", "10.0.0.1:9090", "node n1, for clients"),
@@ -97,8 +97,8 @@ mod tests {
             ("10.0.0.1:9091", "10.0.0.1:9091", ""),
         ];
         for (address, found, wanted) in table {
-            let told = door_at(&view(), &own, address, &[found.parse().expect("an address")]);
-            assert_eq!(told.unwrap_or_default(), wanted, "{address}");
+            let listener = door_at(&view(), &own, address, &[found.parse().expect("an address")]);
+            assert_eq!(listener.unwrap_or_default(), wanted, "{address}");
         }
         assert_eq!(door_at(&view(), &own, "nowhere:9090", &[]), None);
     }

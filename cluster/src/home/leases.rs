@@ -1,22 +1,22 @@
-//! Leases on a clock that stands still while this node does: a node that was paused could not hear renewals.
+//! Instance leases, on a clock that stops while this node is paused, because it cannot receive renewals then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::ids::InstanceId;
 
-/// While there are leases, this node looks at its clock at least so often.
+/// While there are leases, the clock is read at least this often.
 const TURN: Duration = Duration::from_millis(500);
-/// A longer time without a look was a pause, and is not held against the leases.
+/// A longer gap between readings was a pause, and does not count against the leases.
 const PAUSE: Duration = Duration::from_millis(1_500);
 
-/// Which lease ends when.
+/// The expiry of each lease.
 #[derive(Debug)]
 pub(super) struct Leases {
     origin: Instant,
     looked_at: Instant,
     paused: Duration,
-    /// Ends, on the clock that stands still.
+    /// Expiry times, on the clock that excludes pauses.
     ends: BTreeMap<InstanceId, Duration>,
     order: BTreeSet<(Duration, InstanceId)>,
 }
@@ -26,8 +26,8 @@ impl Leases {
         Leases { origin: now, looked_at: now, paused: Duration::ZERO, ends: BTreeMap::new(), order: BTreeSet::new() }
     }
 
-    /// Looks at the clock.
-    pub(super) fn look(&mut self, now: Instant) {
+    /// Reads the clock, and detects a pause.
+    pub(super) fn look/*=>observe*/(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(self.looked_at);
         if gap > PAUSE {
             self.paused += gap;
@@ -35,7 +35,7 @@ impl Leases {
         self.looked_at = self.looked_at.max(now);
     }
 
-    /// Gives an instance `ttl_ms` from now; 0: its lease has no end.
+    /// Grants a lease of `ttl_ms` from now. With 0, the instance never expires.
     pub(super) fn grant(&mut self, now: Instant, id: InstanceId, ttl_ms: u32) {
         if ttl_ms != 0 {
             self.grant_for(now, id, Duration::from_millis(ttl_ms.into()));
@@ -55,7 +55,7 @@ impl Leases {
         }
     }
 
-    /// The next lease that has run out.
+    /// Removes the next expired lease.
     pub(super) fn pop(&mut self, now: Instant) -> Option<InstanceId> {
         let clock = self.clock(now);
         let (_, id) = self.order.first().copied().filter(|(end, _)| *end <= clock)?;
@@ -63,7 +63,7 @@ impl Leases {
         Some(id)
     }
 
-    /// When to look again.
+    /// Returns when `observe` and `pop` are next due.
     pub(super) fn next(&self) -> Option<Instant> {
         let (end, _) = self.order.first()?;
         Some((self.origin + self.paused + *end).min(self.looked_at + TURN))

@@ -1,10 +1,10 @@
-//! What a home node does for its instances: when each is checked, when its health flips, when its lease runs out. And
-//! which node becomes the home of instances whose home is gone.
+//! Health checks and leases of service instances at their home node, and the choice of a new home node.
 //!
-//! Instances, renewals, doubts and the results of checks go in; checks to make, flips to write and leases to end come
-//! out. The registry holds the truth that callers see; what is decided here and not yet written there stays due.
+//! [`Home`] takes registrations, lease renewals, connection failures and check results. It emits the checks to run, the
+//! health changes to write and the expired instances to remove. Callers see only the registry, so a decision is
+//! repeated until the registry has it.
 
-mod doors;
+mod doors/*=>listeners*/;
 mod leases;
 mod rehoming;
 
@@ -23,69 +23,68 @@ pub use rehoming::{Homes, home_anywhere, home_of, rehome};
 use crate::Backoff;
 use crate::ids::{InstanceId, Millis};
 
-/// Flips of one command of the registry.
-pub const FLIPS_MAX: usize = 1_000;
-/// Leases that are being ended at a time; more wait.
+/// Maximum number of health changes in one registry command.
+pub const FLIPS_MAX/*=>HEALTH_CHANGES_MAX*/: usize = 1_000;
+/// Maximum number of concurrent removals of expired instances.
 pub const REMOVALS_MAX: usize = 32;
-/// Between two writes of flips: what happens meanwhile goes into one command.
+/// The pause between two writes of health changes, so that they are batched.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
-/// A write or removal that the registry did not take is tried again after this.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// Least time between the beginnings of two checks of one instance, however often it is doubted.
+/// The delay before a failed write or removal is retried.
+const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_millis(500);
+/// The minimum time between the starts of two checks of an instance, however many calls fail.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
-/// What has happened.
+/// An input to [`Home::handle`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// This node is the home of this instance, which stands in the registry like this now.
+    /// The current registry record of an instance whose home is this node.
     Put(Arc<InstanceRecord>),
-    /// It is not, or not any more.
+    /// The instance was removed, or has another home node.
     Gone(InstanceId),
-    /// A call could not reach an instance: a failure that no check has seen.
+    /// A call could not reach the instance, so it should be checked early.
     CheckNow(InstanceId),
-    /// The check with this number has ended; `Err` says why it failed. Every check is answered once.
+    /// A check has ended. Each `Effect::Check` must be completed exactly once.
     Checked {
-        /// Of which instance.
         id: InstanceId,
         /// As in `Effect::Check`.
         number: u64,
-        /// How it ended.
+        /// `Err` has the reason for the failure.
         result: Result<(), String>,
     },
-    /// The registry has taken the flips given out last, and what it took has been put in; or it has not.
+    /// The last `Effect::Write` has ended. If true, the registry applied it, and the new records have already been
+    /// passed to `Put`.
     Written(bool),
-    /// The registry has ended this lease, or has refused to; or (false) it did not answer.
+    /// An `Effect::Remove` has ended. True if the registry responded, even with a rejection.
     Removed(InstanceId, bool),
     /// Time has passed.
     Tick,
 }
 
-/// What is to be done.
+/// An action for the caller.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Check an instance, as its record says.
+    /// Run the health check that the instance's record specifies.
     Check {
-        /// Which.
         id: InstanceId,
-        /// To be given back with the result.
+        /// Returned in `Input::Checked`.
         number: u64,
     },
-    /// Write these flips to the registry. The next come after `Input::Written`.
+    /// Write these health changes to the registry. No further write is emitted before `Input::Written`.
     Write(Vec<InstanceFlip>),
-    /// The lease has run out: take the instance out, if it has not been registered anew since.
+    /// The lease has expired: remove the instance, if its registration time is still this one.
     Remove(InstanceId, Millis),
 }
 
-/// How many instances there are, and in which state.
+/// Instance counts, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Instances whose home this node is.
     pub instances: usize,
-    /// Of these, those that pass their checks.
+    /// Instances that are healthy.
     pub healthy: usize,
     /// Checks in flight.
     pub checking: usize,
-    /// Flips that the registry does not have yet.
+    /// Health changes that the registry does not have yet.
     pub unwritten: usize,
 }
 
@@ -98,12 +97,12 @@ pub struct Home {
     running: usize,
     numbers: u64,
     healthy: usize,
-    /// Instances whose health in the registry is not the one known here.
+    /// Instances whose health in the registry is outdated.
     unwritten: BTreeSet<InstanceId>,
     writing: bool,
     write_after: Option<Instant>,
     leases: Leases,
-    /// Leases that have run out and wait for their removal.
+    /// Expired instances that await removal.
     expired: BTreeSet<InstanceId>,
     removals: usize,
 }
@@ -113,27 +112,27 @@ struct Watched {
     record: Arc<InstanceRecord>,
     healthy: bool,
     reason: String,
-    /// Results in a row that speak against `healthy`.
+    /// Consecutive results that contradict `healthy`.
     against: u32,
-    /// A call has failed since the last check began: the next failed check decides.
-    doubted: bool,
-    /// Failed checks since the registration, until one passes: they follow each other faster at first.
+    /// A call has failed to connect, so a single failed check marks the instance unhealthy.
+    doubted/*=>call_failed*/: bool,
+    /// The number of failed checks since registration, until the first passes. These checks start fast and back off.
     unproven: Option<u32>,
     stage: Stage,
     began: Option<Instant>,
-    /// Its lease has run out.
+    /// Whether its lease has expired.
     ended: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Due(Instant),
-    /// The check with this number; `doubted_since`: a call failed while it ran.
+    /// The check's number, and whether a call has failed while it ran.
     Running(u64, bool),
 }
 
 impl Home {
-    /// A node without instances. `checks_max`: checks in flight at a time, at least 1; more wait.
+    /// Creates a home without instances. `checks_max` limits concurrent checks, and is at least 1.
     pub fn new(now: Instant, checks_max: usize) -> Home {
         Home {
             checks_max: checks_max.max(1),
@@ -151,7 +150,7 @@ impl Home {
         }
     }
 
-    /// Takes in what has happened and says what is to be done.
+    /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         self.leases.look(now);
         match input {
@@ -171,7 +170,7 @@ impl Home {
         self.write(now, effects);
     }
 
-    /// Keeps a lease; false if there is no such instance here, or its lease has run out.
+    /// Renews a lease. Returns false if the instance is unknown or its lease has expired.
     pub fn renew(&mut self, now: Instant, id: InstanceId) -> bool {
         self.leases.look(now);
         let Some(watched) = self.watched.get(&id).filter(|watched| !watched.ended) else { return false };
@@ -191,7 +190,6 @@ impl Home {
         self.watched.get(&id).map(|watched| &watched.record)
     }
 
-    /// How many there are.
     pub fn counts(&self) -> Counts {
         Counts {
             instances: self.watched.len(),
@@ -206,7 +204,7 @@ impl Home {
         if let Some(known) =
             self.watched.get_mut(&id).filter(|known| known.record.registered_ms == record.registered_ms)
         {
-            // An echo of a flip: what is known here is newer.
+            // The same registration, for example after a health change was written. The local health state is newer.
             known.record = record;
             return self.compare(id);
         }
@@ -256,21 +254,21 @@ impl Home {
     fn checked(&mut self, now: Instant, id: InstanceId, number: u64, result: Result<(), String>) {
         self.running -= 1;
         let Some(watched) = self.watched.get_mut(&id) else { return };
-        let Stage::Running(_, doubted_since) = watched.stage else { return };
-        // Another number: it was registered anew meanwhile, and this result is of its past.
-        if watched.stage != Stage::Running(number, doubted_since) {
+        let Stage::Running(_, call_failed_since) = watched.stage else { return };
+        // The instance registered again during the check, so this result is stale.
+        if watched.stage != Stage::Running(number, call_failed_since) {
             return;
         }
         let was = watched.healthy;
-        watched.judge(result, doubted_since);
-        let at = now.max(watched.next_check(doubted_since));
+        watched.judge(result, call_failed_since);
+        let at = now.max(watched.next_check(call_failed_since));
         watched.stage = Stage::Due(at);
         self.due.insert((at, id));
         self.healthy = self.healthy + usize::from(watched.healthy) - usize::from(was);
         self.compare(id);
     }
 
-    /// Notes whether the registry has another health than the one known here.
+    /// Updates whether the registry's health differs from the local one.
     fn compare(&mut self, id: InstanceId) {
         let differs = self.watched.get(&id).is_some_and(|watched| watched.healthy != watched.record.healthy);
         match differs {
@@ -282,7 +280,7 @@ impl Home {
     fn start_checks(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         while self.running < self.checks_max && self.due.first().is_some_and(|(at, _)| *at <= now) {
             let (_, id) = self.due.pop_first().expect("it was looked at");
-            let watched = self.watched.get_mut(&id).expect("what is due is watched");
+            let watched = self.watched.get_mut(&id).expect("every due instance is watched");
             self.numbers += 1;
             self.running += 1;
             watched.stage = Stage::Running(self.numbers, false);
@@ -320,7 +318,7 @@ impl Home {
 
     fn removed(&mut self, now: Instant, id: InstanceId, answered: bool) {
         self.removals -= 1;
-        // Where it was ended, or registered anew, the registry says so by `Put` or `Gone`.
+        // A removal or a new registration arrives through `Gone` or `Put`.
         if !answered && self.watched.get(&id).is_some_and(|watched| watched.ended) {
             self.leases.grant_for(now, id, AGAIN_AFTER);
         }
@@ -328,16 +326,16 @@ impl Home {
 }
 
 impl Watched {
-    fn judge(&mut self, result: Result<(), String>, doubted_since: bool) {
+    fn judge(&mut self, result: Result<(), String>, call_failed_since: bool) {
         let check = self.record.check.as_ref();
         let (passed, needed) = match &result {
             Ok(()) => (true, check.map_or(1, |check| check.healthy_after)),
-            // What no call could reach and no check either is not tried a second time.
+            // A failed call followed by a failed check needs no confirmation.
             Err(_) if self.doubted => (false, 1),
             Err(_) => (false, check.map_or(1, |check| check.unhealthy_after)),
         };
         self.unproven = self.unproven.filter(|_| !passed).map(|failed| failed + 1);
-        self.doubted = self.doubted && passed && doubted_since;
+        self.doubted = self.doubted && passed && call_failed_since;
         self.against = if passed == self.healthy { 0 } else { self.against + 1 };
         if self.against >= needed.max(1) {
             self.healthy = passed;
@@ -351,13 +349,13 @@ impl Watched {
         };
     }
 
-    /// When the next check begins: an interval after the last one did, or a little less, so that instances registered
-    /// together do not stay together.
-    fn next_check(&self, doubted_since: bool) -> Instant {
+    /// Returns when the next check starts: one interval after the last one started, minus some jitter, so that
+    /// instances that registered together drift apart.
+    fn next_check(&self, call_failed_since: bool) -> Instant {
         let began = self.began.expect("a check that ended had begun");
         let interval = u64::from(self.record.check.as_ref().map_or(1_000, |check| check.interval_ms));
         let interval = Duration::from_millis(interval);
-        if doubted_since && self.doubted {
+        if call_failed_since && self.doubted {
             return began + CHECK_PAUSE.min(interval);
         }
         if let Some(failed) = self.unproven {

@@ -1,4 +1,4 @@
-//! Which node becomes the home of instances whose home is gone.
+//! Chooses new home nodes for instances whose home is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,19 +9,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::{InstanceId, NodeId};
 use crate::view::{ClusterView, MemberState};
 
-/// A home that gossip has never met may be on its way back: it keeps its instances for so long.
+/// How long a home node that gossip has never seen keeps its instances. It may be restarting.
 const UNMET_AFTER: Duration = Duration::from_secs(10);
 
 /// The instances of each home.
 #[derive(Debug, Default)]
 pub struct Homes {
     instances: BTreeMap<NodeId, BTreeSet<InstanceId>>,
-    /// When a home was first missed.
+    /// When each home was first found missing from gossip.
     unmet: BTreeMap<NodeId, Instant>,
 }
 
 impl Homes {
-    /// An instance has come, moved or gone.
+    /// Records that an instance was added, moved or removed.
     pub fn moved(&mut self, id: InstanceId, from: Option<NodeId>, to: Option<NodeId>) {
         if from == to {
             return;
@@ -44,7 +44,8 @@ impl Homes {
         self.instances.get(&home).into_iter().flatten().copied()
     }
 
-    /// Homes whose instances need another one: dead, left, drained, or not in the cluster any more.
+    /// Returns the homes whose instances must move: those that are down, have left, are draining, were removed, or stay
+    /// unknown to gossip.
     pub fn ended(&mut self, now: Instant, view: &ClusterView) -> Vec<NodeId> {
         let Homes { instances, unmet } = self;
         unmet.retain(|home, _| instances.contains_key(home) && !view.members.contains_key(home));
@@ -60,9 +61,9 @@ impl Homes {
     }
 }
 
-/// New homes for instances of `from`: the live node that rendezvous hashing likes best for each, of the instance's own
-/// zone if it has one there. No edge node while there are others: all callers would need links with it. Those that find none are
-/// left out.
+/// Chooses new homes for the instances of `from` by rendezvous hashing over the usable nodes, preferring the instance's
+/// zone. Edge nodes are a last resort, because all callers would need links to them. Omits instances for which there is
+/// no node.
 pub fn rehome<'a>(
     view: &ClusterView,
     from: NodeId,
@@ -80,24 +81,24 @@ pub fn rehome<'a>(
     instances.filter_map(|instance| Some(Rehomed { id: instance.id, home: successor(instance)? })).collect()
 }
 
-/// The home of an instance that is registered at this node: the node itself, unless it is drained and there is another.
+/// Returns the home of an instance that registers at this node: this node, unless it is draining and another is usable.
 pub fn home_of(view: &ClusterView, instance: &InstanceRecord) -> NodeId {
     if view.registry.drains(view.me) { elsewhere(view, view.me, instance) } else { view.me }
 }
 
-/// The home of an instance that nobody registers at a certain node: any live one, those of its zone first.
+/// Returns the home of an instance that is not tied to a node: any usable one, preferably in its zone.
 pub fn home_anywhere(view: &ClusterView, instance: &InstanceRecord) -> NodeId {
     elsewhere(view, NodeId(0), instance)
 }
 
 fn elsewhere(view: &ClusterView, not_at: NodeId, instance: &InstanceRecord) -> NodeId {
-    // It has no id yet, and a new one each time would have it move each time.
+    // The instance has no ID yet. Hashing its address keeps the choice stable across registrations.
     let named = InstanceRecord { id: xxh3_64(instance.address.as_bytes()), ..instance.clone() };
     rehome(view, not_at, [&named].into_iter()).first().map_or(view.me, |rehomed| NodeId(rehomed.home))
 }
 
-/// The rendezvous score of a node for an instance, or for an edge node; the highest wins. Nodes that come or go disturb no other
-/// choice.
+/// The rendezvous score of a node for an instance or an edge node. The highest wins, and adding or removing a node
+/// affects no other choice.
 pub(crate) fn rendezvous_score(instance: u64, node: u64) -> u64 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&instance.to_le_bytes());
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn edge_nodes_get_instances_only_where_there_is_nobody_else() {
+    fn edge_nodes_get_instances_only_as_a_last_resort() {
         use MemberState::{Alive, Down};
         for (other, home) in [(Alive, 2), (Down, 1)] {
             let mut view = view(&[(1, "a", Alive), (2, "b", other), (9, "a", Down)]);
@@ -244,7 +245,7 @@ mod tests {
             (5, "a", Left),
             (6, "a", Alive),
         ]);
-        // The registry knows node 6, gossip has not met it; node 7 is nowhere.
+        // The registry knows node 6, but gossip has not seen it. Node 7 is unknown to both.
         view.members.remove(&NodeId(6));
         let mut homes = Homes::default();
         for node in 1..=7 {

@@ -1,4 +1,4 @@
-//! Checks, leases and re-homing, on a clock of the tests.
+//! Tests of health checks and leases, in virtual time.
 
 use weft_proto::v1::HealthCheck;
 
@@ -34,13 +34,13 @@ impl Bench {
         self.input(Input::Put(Arc::new(record)))
     }
 
-    /// Goes on to the next deadline.
+    /// Advances to the next deadline.
     fn next(&mut self) -> Vec<Effect> {
         self.now = self.home.next_deadline().expect("something is due").max(self.now);
         self.input(Input::Tick)
     }
 
-    /// Goes on until something is to be done.
+    /// Advances until there are effects.
     fn until_effects(&mut self) -> Vec<Effect> {
         (0..1_000).map(|_| self.next()).find(|effects| !effects.is_empty()).expect("something comes to be due")
     }
@@ -83,7 +83,7 @@ fn thresholds_decide_when_health_flips() {
     bench.put(InstanceRecord { healthy: false, ..record(1) });
     assert_eq!(bench.input(Input::Written(true)), []);
     assert_eq!(bench.home.counts().unwritten, 0);
-    // One passed check is not enough, and a failed one begins anew.
+    // One passed check is not enough, and a failure resets the count.
     for (number, passes) in [(3, true), (4, false), (5, true)] {
         assert_eq!(bench.next(), [check(1, number)]);
         assert_eq!(if passes { bench.pass(number) } else { bench.fail(number) }, []);
@@ -93,7 +93,7 @@ fn thresholds_decide_when_health_flips() {
 }
 
 #[test]
-fn a_doubted_instance_is_checked_at_once_and_one_failure_decides() {
+fn a_failed_call_triggers_a_check_and_one_failure_decides() {
     let mut bench = Bench::new(8);
     bench.put(record(1));
     bench.pass(1);
@@ -101,11 +101,11 @@ fn a_doubted_instance_is_checked_at_once_and_one_failure_decides() {
     assert_eq!(bench.input(Input::CheckNow(InstanceId(1))), [check(1, 2)]);
     assert_eq!(bench.fail(2), [write(&[(1, false, "refused")])]);
     assert_eq!(bench.input(Input::CheckNow(InstanceId(1))), [], "it is known to be unhealthy");
-    assert_eq!(bench.input(Input::CheckNow(InstanceId(7))), [], "nobody knows it");
+    assert_eq!(bench.input(Input::CheckNow(InstanceId(7))), [], "it is unknown");
 }
 
 #[test]
-fn doubts_do_not_make_a_storm_of_checks() {
+fn failed_calls_do_not_cause_a_storm_of_checks() {
     let mut bench = Bench::new(8);
     bench.put(record(1));
     bench.pass(1);
@@ -147,7 +147,7 @@ fn checks_in_flight_are_bounded_and_the_rest_wait_in_order() {
     assert_eq!(bench.home.next_deadline(), None, "nothing can begin before one ends");
     assert_eq!(bench.pass(1), [check(3, 3)]);
     assert_eq!(bench.home.counts().checking, 2);
-    // One that goes while it is checked frees its place when the check ends.
+    // An instance that is removed during a check frees its slot only when the check ends.
     assert_eq!(bench.input(Input::Gone(InstanceId(2))), []);
     assert_eq!(bench.home.counts().checking, 2);
     assert_eq!(bench.input(Input::Checked { id: InstanceId(2), number: 2, result: Ok(()) }), []);
@@ -155,7 +155,7 @@ fn checks_in_flight_are_bounded_and_the_rest_wait_in_order() {
 }
 
 #[test]
-fn flips_gather_while_one_write_is_in_flight() {
+fn health_changes_are_batched_while_a_write_is_in_flight() {
     let mut bench = Bench::new(100);
     for id in 1..=20 {
         let mut record = record(id);
@@ -176,12 +176,12 @@ fn flips_gather_while_one_write_is_in_flight() {
 }
 
 #[test]
-fn a_registration_anew_forgets_what_was_known() {
+fn a_new_registration_resets_the_health_state() {
     let mut bench = Bench::new(8);
     bench.put(record(1));
     bench.fail(1);
     bench.until_effects();
-    // While check 2 runs it is registered anew: what that check says is of its past.
+    // The instance registers again while check 2 runs, so that result is stale.
     assert_eq!(bench.put(InstanceRecord { registered_ms: 6, ..record(1) }), [check(1, 3)]);
     assert_eq!(bench.fail(2), []);
     assert_eq!(bench.fail(3), [], "the first failure since");
@@ -205,7 +205,7 @@ fn a_lease_runs_out_unless_it_is_renewed() {
     assert_eq!(bench.until_effects(), [Effect::Remove(InstanceId(1), Millis(5))]);
     assert_eq!(bench.after_ms() - renewed, 3_000);
     assert!(!bench.home.renew(bench.now, InstanceId(1)), "it is too late");
-    // The registry does not answer: again, until it does.
+    // The removal is retried until the registry responds.
     assert_eq!(bench.input(Input::Removed(InstanceId(1), false)), []);
     assert_eq!(bench.until_effects(), [Effect::Remove(InstanceId(1), Millis(5))]);
     assert_eq!(bench.input(Input::Removed(InstanceId(1), true)), []);
@@ -226,7 +226,7 @@ fn a_pause_of_this_node_is_not_held_against_leases() {
     let paused_until = bench.after_ms();
     bench.pass(2);
     assert_eq!(bench.until_effects(), [Effect::Remove(InstanceId(1), Millis(5))]);
-    assert_eq!(bench.after_ms() - paused_until, 2_500, "what was left of it");
+    assert_eq!(bench.after_ms() - paused_until, 2_500, "the remainder of the lease");
 }
 
 #[test]

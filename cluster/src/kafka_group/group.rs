@@ -20,7 +20,7 @@ pub(super) struct ActiveGroup {
     pub(super) sessions: BTreeMap<String, MemberSession>,
     /// The IDs that were returned with MEMBER_ID_REQUIRED, and when they expire.
     pub(super) pending: BTreeMap<String, Instant>,
-    /// When members are removed that have not rejoined or, once the join phase is over, not synced.
+    /// When members are removed that have not rejoined or, after the join phase, not synced.
     pub(super) deadline: Option<Instant>,
     pub(super) initial_delay: Option<InitialDelay>,
     /// Set if the membership has changes to replicate: the IDs of added, changed and removed members.
@@ -34,7 +34,7 @@ pub(super) struct MemberSession {
     expires: Instant,
     /// A join while the group prepares a rebalance, or a sync while it completes one.
     pub(super) waiting: Option<RequestId>,
-    /// The member has not yet asked for its assignment in this generation.
+    /// The member has not yet requested its assignment in this generation.
     pub(super) must_sync: bool,
 }
 

@@ -236,7 +236,8 @@ fn joined(membership: &Membership, member_id: &str) -> KafkaGroupResponse {
     };
     if let Some(leader) = membership.member(member_id).filter(|_| member_id == membership.leader) {
         match membership.state {
-            // A stable group would ignore new assignments, so a restarted static leader is told that its former self leads.
+            // A stable group would ignore new assignments, so the response to a restarted static leader names its
+            // former ID as leader.
             KafkaGroupState::Stable => joined.leader.clone_from(&leader.previous_id),
             _ => joined.members = membership.describe(),
         }

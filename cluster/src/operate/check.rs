@@ -1,4 +1,4 @@
-//! What is wrong with a deployment, and how to mend it: of the cluster as its nodes see it, and of the machine of one node.
+//! The findings of `weft check` and their remedies, for the cluster and for one node's machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,54 +6,53 @@ use weft_proto::v1::{ClusterStatus, Member, MemberState};
 
 use crate::placement::SEATS_MIN;
 
-/// Clocks further apart than this are worth a look, in seconds; NTP keeps them within milliseconds.
+/// The clock offset that causes a warning, in seconds. NTP keeps clocks within milliseconds.
 const CLOCK_WARN_S: f64 = 0.5;
-/// Further apart, an owner's clock counts for nothing: `link.clock_tolerance`.
+/// Beyond this offset a leader's clock is ignored: the default of `link.clock_tolerance`.
 const CLOCK_BAD_S: f64 = 60.0;
-/// Days before the end of a certificate.
+/// Thresholds for the days until a certificate expires.
 const CERTIFICATE_WARN_DAYS: f64 = 30.0;
 const CERTIFICATE_BAD_DAYS: f64 = 7.0;
 /// With this limit of open files a node can have all connections that its defaults allow.
 const FILES_LIMIT: f64 = 65_536.0;
-/// The part of the descriptors from which on there will soon be none.
+/// The share of used file descriptors at which exhaustion is imminent.
 const FILES_BAD: f64 = 0.9;
-/// What a link asks for, in bytes.
+/// The socket buffer size that links request, in bytes.
 const SOCKET_BYTES: f64 = (4 << 20) as f64;
-/// Below this a disk is nearly full: some times `storage.free_bytes_min`.
+/// Below this a disk is nearly full. A few times the default of `storage.free_bytes_min`.
 const FREE_WARN_BYTES: f64 = (5u64 << 30) as f64;
-/// Bytes of the heads of IPv6 and UDP.
-const HEADS_BYTES: f64 = 48.0;
+/// The size of the IPv6 and UDP headers.
+const HEADS_BYTES/*=>HEADER_BYTES*/: f64 = 48.0;
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// All is well.
+    /// No problem.
     Ok,
-    /// It works, and will not for ever, or not if something else fails.
+    /// It works now, but will fail eventually or after another failure.
     Warn,
     /// Something does not work.
     Bad,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What it is about, in a word or two.
+    /// The subject, in a word or two.
     pub about: &'static str,
-    /// How bad it is.
     pub verdict: Verdict,
-    /// What was found, in a sentence.
-    pub said: String,
-    /// The command that mends it, or what to do; empty if there is nothing to do.
-    pub mend: String,
+    /// The finding, as a sentence.
+    pub said/*=>message*/: String,
+    /// The command or action that fixes it. Empty if none is needed.
+    pub mend/*=>remedy*/: String,
 }
 
-fn finding(about: &'static str, verdict: Verdict, said: impl Into<String>, mend: impl Into<String>) -> Finding {
-    let mend = if verdict == Verdict::Ok { String::new() } else { mend.into() };
-    Finding { about, verdict, said: said.into(), mend }
+fn finding(about: &'static str, verdict: Verdict, message: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    let remedy = if verdict == Verdict::Ok { String::new() } else { remedy.into() };
+    Finding { about, verdict, said: message.into(), mend: remedy }
 }
 
-/// The first verdict whose condition holds; else all is well.
+/// Returns the most severe verdict whose condition holds.
 fn worst(bad: bool, warn: bool) -> Verdict {
     match (bad, warn) {
         (true, _) => Verdict::Bad,
@@ -77,8 +76,8 @@ pub fn cluster(status: &ClusterStatus, members: &[Member]) -> Vec<Finding> {
 
 fn health(status: &ClusterStatus) -> Finding {
     let verdict = worst(!status.healthy, false);
-    let said = if status.healthy { "no known problems".into() } else { status.problems.join("; ") };
-    finding("cluster", verdict, said, "weft cluster status --wait 60s    # the cluster may recover by itself")
+    let message = if status.healthy { "no known problems".into() } else { status.problems.join("; ") };
+    finding("cluster", verdict, message, "weft cluster status --wait 60s    # the cluster may recover by itself")
 }
 
 fn nodes(members: &[Member]) -> Finding {
@@ -87,18 +86,18 @@ fn nodes(members: &[Member]) -> Finding {
     let Some(first) = names.first() else {
         return finding("nodes", Verdict::Ok, format!("{} alive", members.len()), "");
     };
-    let said = format!("{} of {} not responding: {}", names.len(), members.len(), names.join(", "));
-    finding("nodes", Verdict::Bad, said, format!("restart {first}, or: weft cluster remove {first}"))
+    let message = format!("{} of {} not responding: {}", names.len(), members.len(), names.join(", "));
+    finding("nodes", Verdict::Bad, message, format!("restart {first}, or: weft cluster remove {first}"))
 }
 
 fn registry(status: &ClusterStatus, members: &[Member]) -> Finding {
     let voters = status.registry_voters;
-    let bears = status.registry_failures_max;
-    let said = format!("voters: {voters}; further failures tolerated: {bears}");
-    finding("registry", worst(status.registry_leader.is_empty(), bears == 0), said, more_voters(members))
+    let tolerated = status.registry_failures_max;
+    let message = format!("voters: {voters}; further failures tolerated: {tolerated}");
+    finding("registry", worst(status.registry_leader.is_empty(), tolerated == 0), message, more_voters(members))
 }
 
-/// How the registry comes to bear a failure.
+/// Returns the remedy for a registry that tolerates no further failure.
 fn more_voters(members: &[Member]) -> String {
     let away = members.iter().find(|member| member.voter && member.state() != MemberState::Alive);
     if let Some(Member { name, .. }) = away {
@@ -119,12 +118,12 @@ fn more_voters(members: &[Member]) -> String {
 
 fn shards(status: &ClusterStatus) -> Finding {
     let ClusterStatus { shards_total, shards_owned, shards_underreplicated, shards_failures_max, .. } = status;
-    let said = format!(
+    let message = format!(
         "{shards_owned} of {shards_total} owned, {shards_underreplicated} underreplicated; further node failures \
              tolerated: {shards_failures_max}"
     );
     let verdict = worst(shards_owned < shards_total, *shards_underreplicated > 0 || *shards_failures_max == 0);
-    finding("shards", verdict, said, "weft cluster shards    # lists the shards and their nodes")
+    finding("shards", verdict, message, "weft cluster shards    # lists the shards and their nodes")
 }
 
 fn disks(members: &[Member]) -> Finding {
@@ -132,18 +131,18 @@ fn disks(members: &[Member]) -> Finding {
     match full.is_empty() {
         true => finding("disks", Verdict::Ok, "no disk is full", ""),
         false => {
-            let said = format!("the disk is full on {}", full.join(", "));
+            let message = format!("the disk is full on {}", full.join(", "));
             finding(
                 "disks",
                 Verdict::Bad,
-                said,
+                message,
                 "free up space on those volumes; publishing then resumes automatically",
             )
         }
     }
 }
 
-/// A zone without which no majority of the voters is left takes the cluster with it.
+/// Warns if one zone holds so many voters that its loss would stop the cluster.
 fn zones(members: &[Member]) -> Finding {
     let mut voters = BTreeMap::<&str, usize>::new();
     // Edge nodes hold nothing.
@@ -163,8 +162,8 @@ fn zones(members: &[Member]) -> Finding {
             finding("zones", Verdict::Ok, format!("the cluster tolerates the loss of any one of {zones} zones"), "")
         }
         Some((zone, count)) => {
-            let said = format!("{count} of {all} voters are in {zone}: its loss stops the cluster");
-            finding("zones", Verdict::Warn, said, "spread the nodes over three zones: weft start --set node.zone=ZONE")
+            let message = format!("{count} of {all} voters are in {zone}: its loss stops the cluster");
+            finding("zones", Verdict::Warn, message, "spread the nodes over three zones: weft start --set node.zone=ZONE")
         }
     }
 }
@@ -177,20 +176,20 @@ fn versions(status: &ClusterStatus, members: &[Member]) -> Finding {
     let level = status.feature_level;
     match versions.len() > 1 {
         true => {
-            let said = format!("nodes run {}", versions.join(" and "));
-            finding("versions", Verdict::Warn, said, "upgrade the remaining nodes, then: weft cluster upgrade finalize")
+            let message = format!("nodes run {}", versions.join(" and "));
+            finding("versions", Verdict::Warn, message, "upgrade the remaining nodes, then: weft cluster upgrade finalize")
         }
         false => {
-            let said = format!("{}, at feature level {level}; all nodes support level {known}", versions.join(""));
-            finding("versions", worst(false, known > level), said, "weft cluster upgrade finalize")
+            let message = format!("{}, at feature level {level}; all nodes support level {known}", versions.join(""));
+            finding("versions", worst(false, known > level), message, "weft cluster upgrade finalize")
         }
     }
 }
 
-/// Whether all nodes agree on access. `open`: those that let a stranger see the roles; `guarded`: those that refuse. Nodes believe each
-/// other, so one that is open opens the cluster.
+/// Checks that all nodes agree on access control. `open` are the nodes that show the roles to an anonymous caller, and
+/// `guarded` those that reject it. Nodes trust each other, so one open node exposes the whole cluster.
 pub fn access(open: &[String], guarded: &[String]) -> Option<Finding> {
-    let said = match (open.is_empty(), guarded.is_empty()) {
+    let message = match (open.is_empty(), guarded.is_empty()) {
         (true, true) => return None,
         (true, false) => format!("enforced by every node that responded ({})", guarded.len()),
         (false, true) => "not enforced: any client that can reach a node has full access".to_owned(),
@@ -199,23 +198,23 @@ pub fn access(open: &[String], guarded: &[String]) -> Option<Finding> {
         }
     };
     let verdict = worst(!open.is_empty() && !guarded.is_empty(), false);
-    Some(finding("access", verdict, said, "start those nodes, including edge nodes, with access.mode = \"enforce\""))
+    Some(finding("access", verdict, message, "start those nodes, including edge nodes, with access.mode = \"enforce\""))
 }
 
-/// What a node measures of itself and of its machine. `None`: it is not known.
+/// A node's measurements of itself and its machine. `None` means unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Measures {
     /// How far the clocks of its peers are ahead of its own, in seconds, by name.
     pub clocks: Vec<(String, f64)>,
-    /// Days until certificates end, by whose they are: `link`, `api`.
+    /// Days until each certificate expires, by port: `link` or `api`.
     pub certificates: Vec<(String, f64)>,
-    /// Descriptors that are open, and how many may be.
+    /// The number of open file descriptors, and their limit.
     pub files: Option<(f64, f64)>,
-    /// Bytes free where its data is.
+    /// Free bytes on the volume of the data directory.
     pub free_bytes: Option<f64>,
     /// Bytes of the smaller one of a link's socket buffers.
     pub socket_bytes: Option<f64>,
-    /// `link.mtu`, and what the interface carries that leads to its peers.
+    /// `link.mtu`, and the MTU of the interface that leads to the peers.
     pub mtu: Option<(f64, f64)>,
 }
 
@@ -225,22 +224,22 @@ pub fn node(measures: &Measures) -> Vec<Finding> {
     let mut found: Vec<Finding> = [clock(clocks), certificate(certificates)].into_iter().flatten().collect();
     found.extend(files.map(|(open, max)| {
         let verdict = worst(open > max * FILES_BAD, max < FILES_LIMIT);
-        let said = format!("{open} of {max} file descriptors in use");
-        finding("open files", verdict, said, "ulimit -n 65536    # before the node starts; systemd: LimitNOFILE=65536")
+        let message = format!("{open} of {max} file descriptors in use");
+        finding("open files", verdict, message, "ulimit -n 65536    # before the node starts; systemd: LimitNOFILE=65536")
     }));
     found.extend(free_bytes.map(|free| {
-        let said = format!("{:.1} GiB free in the data directory", free / f64::from(1 << 30));
-        finding("disk", worst(false, free < FREE_WARN_BYTES), said, "free up space or enlarge the volume")
+        let message = format!("{:.1} GiB free in the data directory", free / f64::from(1 << 30));
+        finding("disk", worst(false, free < FREE_WARN_BYTES), message, "free up space or enlarge the volume")
     }));
     found.extend(socket_bytes.filter(|bytes| *bytes > 0.0).map(|bytes| {
-        let said = format!("peer connections have {:.1} MiB of the 4 MiB requested", bytes / f64::from(1 << 20));
-        let mend = "sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304    # then restart the node";
-        finding("UDP buffers", worst(false, bytes < SOCKET_BYTES), said, mend)
+        let message = format!("peer connections have {:.1} MiB of the 4 MiB requested", bytes / f64::from(1 << 20));
+        let remedy = "sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304    # then restart the node";
+        finding("UDP buffers", worst(false, bytes < SOCKET_BYTES), message, remedy)
     }));
     found.extend(mtu.map(|(sent, carried)| {
-        let said = format!("link.mtu is {sent}; the interface MTU is {carried}");
+        let message = format!("link.mtu is {sent}; the interface MTU is {carried}");
         let fits = sent + HEADS_BYTES <= carried;
-        finding("MTU", worst(false, !fits), said, "remove link.mtu: links discover the packet size")
+        finding("MTU", worst(false, !fits), message, "remove link.mtu: links discover the packet size")
     }));
     found
 }
@@ -249,22 +248,22 @@ fn clock(clocks: &[(String, f64)]) -> Option<Finding> {
     let (peer, ahead) = clocks.iter().max_by(|one, other| one.1.abs().total_cmp(&other.1.abs()))?;
     let verdict = worst(ahead.abs() > CLOCK_BAD_S, ahead.abs() > CLOCK_WARN_S);
     let side = if *ahead < 0.0 { "behind" } else { "ahead" };
-    let said = format!("the clock of {peer} is {:.3} s {side}", ahead.abs());
-    Some(finding("clocks", verdict, said, "timedatectl set-ntp true    # on the machine whose clock is wrong"))
+    let message = format!("the clock of {peer} is {:.3} s {side}", ahead.abs());
+    Some(finding("clocks", verdict, message, "timedatectl set-ntp true    # on the machine whose clock is wrong"))
 }
 
 fn certificate(certificates: &[(String, f64)]) -> Option<Finding> {
     let (port, days) = certificates.iter().min_by(|one, other| one.1.total_cmp(&other.1))?;
     let verdict = worst(*days < CERTIFICATE_BAD_DAYS, *days < CERTIFICATE_WARN_DAYS);
-    let said = match *days < 0.0 {
+    let message = match *days < 0.0 {
         true => format!("the `{port}` certificate has expired"),
         false => format!("the `{port}` certificate expires in {days:.0} days"),
     };
-    let mend = match &**port {
+    let remedy = match &**port {
         "link" => "weft ca issue NODE --dir ca --replace    # then install it at the tls.cert and tls.key paths",
         _ => "replace the files at the port's tls.cert and tls.key paths; the node reloads them within a minute",
     };
-    Some(finding("certificates", verdict, said, mend))
+    Some(finding("certificates", verdict, message, remedy))
 }
 
 #[cfg(test)]
@@ -298,13 +297,13 @@ mod tests {
         (status, ["a", "b", "c"].map(|zone| member(&format!("n-{zone}"), zone)).into())
     }
 
-    /// What is not well, and how bad it is.
-    fn wrong(found: &[Finding]) -> Vec<(&'static str, Verdict)> {
+    /// Returns the subject and severity of each problem.
+    fn wrong/*=>problems*/(found: &[Finding]) -> Vec<(&'static str, Verdict)> {
         for finding in found {
             assert_eq!(
                 finding.verdict == Verdict::Ok,
                 finding.mend.is_empty(),
-                "what is wrong can be mended: {finding:?}"
+                "exactly the problems have a remedy: {finding:?}"
             );
         }
         let wrong = found.iter().filter(|finding| finding.verdict != Verdict::Ok);
@@ -339,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_done_for_the_registry_depends_on_who_does_not_vote() {
+    fn the_registry_remedy_depends_on_the_missing_voter() {
         type Change = fn(&mut Vec<Member>);
         let cases: [(Change, &str); 6] = [
             (|members| members[2].state = MemberState::Down.into(), "restart n-c, or: weft cluster remove n-c"),
@@ -375,7 +374,7 @@ mod tests {
             mtu: Some((1_452.0, 1_500.0)),
         };
         assert_eq!((wrong(&node(&good)), node(&good).len()), (vec![], 6));
-        assert_eq!(node(&Measures::default()), [], "nothing is said of what is not known");
+        assert_eq!(node(&Measures::default()), [], "unknown measurements yield no findings");
         let clocks = |ahead: f64| Measures { clocks: vec![("n2".into(), ahead)], ..Measures::default() };
         let certificates = |days: f64| Measures { certificates: vec![("api".into(), days)], ..Measures::default() };
         let files = |open: f64, max: f64| Measures { files: Some((open, max)), ..Measures::default() };

@@ -1,4 +1,4 @@
-//! What operators are told of the cluster, and what they may have done to it.
+//! Cluster status and health checks for operators, and the preconditions of administrative operations.
 
 pub mod check;
 mod check_traffic;

@@ -1,4 +1,4 @@
-//! Nodes that come and go, and what moves for it.
+//! Preconditions and plans for draining and removing nodes, moving leaders, and upgrading.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::placement::{Candidate, spread_leaders};
 use crate::registry::{State, holds_replicas};
 use crate::view::ClusterView;
 
-/// The node of this name.
+/// Looks up a node by name.
 ///
 /// # Errors
-/// There is none.
+/// `NOT_FOUND`, with the known names.
 pub fn named(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     view.node_named(name).ok_or_else(|| {
         let known: Vec<_> = view.registry.nodes().map(|node| node.name.as_str()).collect();
@@ -23,10 +23,10 @@ pub fn named(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     })
 }
 
-/// The node of this name, if it may lead a shard.
+/// Returns the named node if it can become a shard's leader.
 ///
 /// # Errors
-/// There is no such shard or node, it holds no replica, or it does not answer.
+/// The shard or node does not exist, or the node holds no replica or is not responding.
 pub fn may_transfer(view: &ClusterView, shard: ShardId, name: &str) -> Result<NodeId, Error> {
     let total = view.registry.shards_total();
     if shard.0 >= total {
@@ -46,10 +46,10 @@ pub fn may_transfer(view: &ClusterView, shard: ShardId, name: &str) -> Result<No
     }
 }
 
-/// The node of this name, if all that it holds may move to others.
+/// Returns the named node if it can be drained.
 ///
 /// # Errors
-/// There is no such node, or it is dead and may have the last copy of a shard.
+/// The node does not exist, or it is not responding and may have the last replica of a shard.
 pub fn may_drain(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     let node = named(view, name)?;
     if !view.usable(node) {
@@ -58,14 +58,15 @@ pub fn may_drain(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     Ok(node)
 }
 
-/// The node of this name, if the cluster may forget it.
+/// Returns the named node if it can be removed from the cluster.
 ///
 /// # Errors
-/// There is no such node, it is alive and holds something, it may have the last copy of a shard, or a shard needs it to fill a replica anew.
+/// The node does not exist, is alive and not fully drained, may have the last replica of a shard, or is needed for a
+/// quorum while a replica is rebuilt.
 pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     let node = named(view, name)?;
     if view.registry.node(node).is_none() {
-        // Gossip remembers for a while who was removed.
+        // Gossip remembers removed nodes for a while.
         return Err(error(ErrorCode::NotFound, format!("there is no node {name:?} any more")));
     }
     if view.usable(node) {
@@ -81,7 +82,7 @@ pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     Ok(node)
 }
 
-/// A plan that spreads the leaders evenly over the nodes that are there; `None` if they are.
+/// Returns a plan that spreads the leaders evenly over the usable nodes, or `None` if they already are.
 pub fn spread(view: &ClusterView) -> Option<PlanShards> {
     let candidate = |node: &NodeRecord| Candidate {
         id: NodeId(node.id),
@@ -94,10 +95,10 @@ pub fn spread(view: &ClusterView) -> Option<PlanShards> {
     (!shards.is_empty()).then(|| PlanShards { base_version: view.registry.shards_version(), shards })
 }
 
-/// The feature level at which the cluster may run from now on; `None` if it is there already.
+/// Returns the feature level to which the cluster can be raised, or `None` if it is at the highest.
 ///
 /// # Errors
-/// The cluster is not founded, or a node holds the others back.
+/// The cluster is not bootstrapped, or an older node prevents the upgrade.
 pub fn next_level(state: &State) -> Result<Option<u32>, Error> {
     let oldest = state.nodes().min_by_key(|node| node.level_max);
     let oldest = oldest.ok_or_else(|| error(ErrorCode::NotReady, "the cluster is not bootstrapped"))?;
@@ -117,7 +118,7 @@ pub fn next_level(state: &State) -> Result<Option<u32>, Error> {
     Ok(None)
 }
 
-/// What a node still holds, for a person.
+/// Describes the replicas, instances and vote that a node still holds.
 fn held(view: &ClusterView, node: NodeId) -> Vec<String> {
     let holds = |row: &&ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == node.0);
     let replicas = view.registry.shards().filter(holds).count();
@@ -135,7 +136,7 @@ pub fn homes(view: &ClusterView) -> BTreeMap<NodeId, u32> {
     homes
 }
 
-/// Refuses to give up a node that may have the last copy of a shard.
+/// Fails if the node may have the last replica of a shard.
 fn refuse_last_copies(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
     let last = |shard: &ShardId| {
         let mut holders = view.replicas_of(*shard).peekable();
@@ -155,8 +156,8 @@ fn refuse_last_copies(view: &ClusterView, node: NodeId, name: &str) -> Result<()
     Err(error(ErrorCode::FailedPrecondition, message))
 }
 
-/// Refuses to give up a node without which a shard has no majority, because another of its replicas has failed and is not replaced yet.
-fn refuse_while_refilled(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
+/// Fails if a shard needs the node for its quorum, because another of its replicas has failed and is not yet rebuilt.
+fn refuse_while_refilled/*=>refuse_during_rebuild*/(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
     for shard in (0..view.registry.shards_total()).map(ShardId) {
         let Some(refilled) = view.refilled(shard).filter(|refilled| *refilled != node) else { continue };
         if view.registry.shard(shard).is_some_and(|row| view.registry.strands(row, node, Some(refilled))) {
@@ -173,7 +174,7 @@ fn refuse_while_refilled(view: &ClusterView, node: NodeId, name: &str) -> Result
     Ok(())
 }
 
-/// What the cluster loses with the nodes that are drained, for a person.
+/// Returns warnings about the fault tolerance that the cluster loses with its draining nodes.
 pub fn losses(view: &ClusterView) -> Vec<String> {
     let left = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let wanted = view.registry.replication() as usize;

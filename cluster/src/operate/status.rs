@@ -1,4 +1,4 @@
-//! The cluster as clients are told of it, from what one node knows.
+//! Builds the cluster status for clients from one node's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,8 @@ pub fn live(view: &ClusterView) -> Vec<v1::Member> {
     members(view).into_iter().filter(alive).map(bare).collect()
 }
 
-/// Every node that the registry or gossip knows, by id. One whose name went over to another node is left out.
+/// Returns every node that the registry or gossip knows, by ID. Omits removed nodes, and those whose name another node
+/// has taken over.
 pub fn members(view: &ClusterView) -> Vec<v1::Member> {
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
     view.owners.values().for_each(|owner| *owned.entry(owner.node).or_default() += 1);
@@ -32,7 +33,7 @@ pub fn members(view: &ClusterView) -> Vec<v1::Member> {
         let named = view.members.get(id).and_then(|member| view.registry.node_by_name(&member.name));
         named.is_some_and(|node| node.id != id.0)
     };
-    // Gossip remembers for a while who was removed.
+    // Gossip remembers removed nodes for a while.
     let removed =
         |id: &NodeId| view.registry.node(*id).is_none() && !view.usable(*id) && view.registry.cluster_id() != 0;
     let homes = homes(view);
@@ -47,7 +48,7 @@ pub fn members(view: &ClusterView) -> Vec<v1::Member> {
         .collect()
 }
 
-/// Gossip knows newer addresses than the registry; the registry knows those that gossip has not met.
+/// Prefers gossip, whose addresses are newer, and falls back to the registry for nodes that gossip has not seen.
 fn member(view: &ClusterView, id: NodeId) -> v1::Member {
     let record = view.registry.node(id);
     let registered = v1::Member {
@@ -93,19 +94,19 @@ fn member(view: &ClusterView, id: NodeId) -> v1::Member {
     }
 }
 
-/// What a replica on this node knows of its shard's leader.
+/// A shard's leader according to the replica on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leader {
     /// No replica of the shard runs here.
     NotHere,
-    /// It has heard of none.
+    /// The replica knows no leader.
     Unknown,
-    /// It follows this one, or leads.
+    /// The replica follows this node, or is the leader itself.
     Known(NodeId),
 }
 
-/// How the cluster is, and what is wrong with it. `missing_links`: nodes that this one has had no link with for a while, and
-/// why. `leader_of`: what replicas here know.
+/// Summarizes the cluster's health and problems. `missing_links` lists the nodes to which this one has had no link for
+/// a while, with the reason. `leader_of` queries the local replicas.
 pub fn summary(
     view: &ClusterView,
     missing_links: &[(NodeId, String)],
@@ -114,8 +115,8 @@ pub fn summary(
     let members = members(view);
     let shards_total = view.registry.shards_total();
     let shards = || (0..shards_total).map(ShardId);
-    // Without a majority of its replicas an owner, or a leader, may still hold itself for one, and can do nothing.
-    // The last owner announced may have handed a shard over to a node that has died of it: the replica here knows sooner.
+    // A leader without a quorum may still consider itself the leader, but cannot commit. The last announced leader may
+    // also have transferred the shard to a node that has since died, which the local replica learns sooner.
     let is_led = |shard: ShardId| match leader_of(shard) {
         Leader::NotHere => true,
         Leader::Unknown => false,
@@ -129,13 +130,13 @@ pub fn summary(
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
     let leader = view.registry_leader.filter(leads);
-    let registry_bears = bears(alive(view, voters.iter().copied()));
-    let shards_bear = shards().map(|shard| bears(replicas_alive(view, shard))).min().unwrap_or(0);
+    let registry_tolerates = bears(alive(view, voters.iter().copied()));
+    let shards_tolerate = shards().map(|shard| bears(replicas_alive(view, shard))).min().unwrap_or(0);
 
     let mut problems = Vec::new();
-    let mut problem = |holds: bool, what: &dyn Fn() -> String| {
+    let mut problem = |holds: bool, describe: &dyn Fn() -> String| {
         if holds {
-            problems.push(what());
+            problems.push(describe());
         }
     };
     problem(shards_total == 0, &|| "the cluster is not bootstrapped".into());
@@ -149,12 +150,12 @@ pub fn summary(
         let verb = if underreplicated == 1 { "is" } else { "are" };
         format!("{} {verb} underreplicated", counted(underreplicated, "shard"))
     });
-    // Three nodes can bear a failure, however few of them vote.
+    // Three nodes should tolerate a failure, even if fewer of them vote yet.
     let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
-    let seats = || view.registry.registry_seats().map(|(node, _)| node);
-    problem(nodes.max(seats().count()) >= SEATS_MIN && registry_bears == 0, &|| {
-        let away = names(seats().filter(|node| !view.usable(*node)).map(|node| view.name_of(node)));
-        let filled = seats().filter(|node| view.usable(*node) && !voters.contains(node));
+    let assigned = || view.registry.registry_seats().map(|(node, _)| node);
+    problem(nodes.max(assigned().count()) >= SEATS_MIN && registry_tolerates == 0, &|| {
+        let away = names(assigned().filter(|node| !view.usable(*node)).map(|node| view.name_of(node)));
+        let filled = assigned().filter(|node| view.usable(*node) && !voters.contains(node));
         let filled = names(filled.map(|node| view.name_of(node)));
         format!(
             "the registry cannot tolerate another failure: {} of {} {}; voters not responding: {away}; \
@@ -172,7 +173,7 @@ pub fn summary(
         let fenced = member.replicas_fenced;
         problem(true, &|| format!("replicas on {name} failed an integrity check and must be rebuilt ({fenced})"));
     }
-    // Of a dead one its own absence is said already.
+    // A dead node is reported as down instead.
     for (node, reason) in missing_links.iter().filter(|(node, _)| view.present(*node)) {
         let me = view.name_of(view.me);
         let node = view.name_of(*node);
@@ -200,8 +201,8 @@ pub fn summary(
         healthy: problems.is_empty(),
         problems,
         registry_voters: count(voters.len()),
-        registry_failures_max: registry_bears,
-        shards_failures_max: shards_bear,
+        registry_failures_max: registry_tolerates,
+        shards_failures_max: shards_tolerate,
     }
 }
 
@@ -230,29 +231,28 @@ fn names(names: impl Iterator<Item = String>) -> String {
     if names.is_empty() { "none".into() } else { names.join(", ") }
 }
 
-/// How many more of these voters may fail while a majority of them stays.
-fn bears((all, alive): (usize, usize)) -> u32 {
+/// Returns how many more of these voters can fail without losing the quorum.
+fn bears/*=>failures_tolerated*/((all, alive): (usize, usize)) -> u32 {
     count(alive.saturating_sub(all / 2 + 1))
 }
 
-/// Whether a majority of these voters is alive. Of none, nothing is known that speaks against it.
+/// Whether a majority of these voters is alive. True if no voters are known.
 fn has_majority((all, alive): (usize, usize)) -> bool {
     all == 0 || alive > all / 2
 }
 
-/// How many these are, and how many of them are alive.
+/// Returns the number of voters, and the number that are usable.
 fn alive(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> (usize, usize) {
     voters.fold((0, 0), |(all, alive), node| (all + 1, alive + usize::from(view.usable(node))))
 }
 
-/// The same of a shard's replicas. One that has failed is not alive, however well its node is.
+/// Like `alive`, for a shard's replicas. A failed replica does not count, even if its node is healthy.
 fn replicas_alive(view: &ClusterView, shard: ShardId) -> (usize, usize) {
     let (all, alive) = alive(view, view.replicas_of(shard));
     (all, alive - usize::from(view.refilled(shard).is_some_and(|node| view.usable(node))))
 }
 
-/// Too few replicas for the nodes there are, one on a node that does not answer or whose disk is full, or one that is
-/// being filled.
+/// Whether a shard has a move in progress, or too few replicas on nodes that respond and have disk space.
 fn underreplicated(view: &ClusterView, shard: ShardId) -> bool {
     let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let wanted = (view.registry.replication() as usize).min(nodes);
@@ -261,7 +261,7 @@ fn underreplicated(view: &ClusterView, shard: ShardId) -> bool {
     moving || view.replicas_of(shard).filter(takes).count() < wanted
 }
 
-/// Where a shard is, who owns it and where it goes.
+/// Describes a shard's replicas, leader and move.
 pub fn shard(view: &ClusterView, shard: ShardId) -> v1::Shard {
     let owner = view.owner_of_shard(shard);
     v1::Shard {
@@ -274,7 +274,7 @@ pub fn shard(view: &ClusterView, shard: ShardId) -> v1::Shard {
     }
 }
 
-/// The nodes that are in one of replicas and target only.
+/// Returns the nodes that gain or lose a replica in the current move.
 fn moving(view: &ClusterView, row: &ShardRecord) -> Vec<String> {
     if row.target.is_empty() {
         return Vec::new();

@@ -45,7 +45,7 @@ pub(super) fn targets(slots: &[SlotRecord], weights: &BTreeMap<u64, u32>) -> Vec
     let mut remaining = shares(slots.len(), weights);
     let mut targets = vec![0; slots.len()];
 
-    // An instance with too many slots first gives up those that are still on their way to it.
+    // An instance with too many slots first loses those that are still moving to it.
     for keep_owned in [true, false] {
         for (record, target) in slots.iter().zip(&mut targets) {
             if (record.successor == record.instance) == keep_owned

@@ -35,7 +35,7 @@ pub enum Admission {
     Outdated,
 }
 
-/// What is known about a call that leaves the gate.
+/// How a call ended when it leaves the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallEnd {
     /// The instance has responded completely, or never received the call.
@@ -203,7 +203,7 @@ impl SlotGate {
         }
     }
 
-    /// Stops all calls if the lease and its grace period are over. Takes constant time otherwise.
+    /// Stops all calls if the lease and its grace period have ended. Takes constant time otherwise.
     pub fn enforce_lease(&mut self, now: Instant, effects: &mut Vec<GateEffect>) {
         if self.lease_until.take_if(|until| now >= *until + LEASE_GRACE).is_some() {
             self.held.values_mut().for_each(|slot| slot.stop_calls(&self.registry, effects));
@@ -279,7 +279,7 @@ impl HeldSlot {
         if registry.service(&self.service.namespace, &self.service.name).is_some_and(Service::is_owned) {
             effects.extend(self.running.iter().copied().map(GateEffect::Stop));
         } else {
-            // The service has given up ownership, so these are ordinary calls now. The slot cannot track them any longer.
+            // The service is not owned any more, so these are ordinary calls that the slot cannot track.
             self.running.clear();
             self.is_closed = true;
         }

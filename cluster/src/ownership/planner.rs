@@ -33,7 +33,7 @@ pub struct PlannedChange {
 }
 
 impl PlannedChange {
-    /// Wraps a home node's release. Only a release that the leader did not ask for needs an explanation.
+    /// Wraps a home node's release. Only a release that the leader did not request needs an explanation.
     pub fn of_release(registry: &State, release: ReleaseSlots) -> PlannedChange {
         let records = registry.slot_table(&release.namespace, &release.service).map_or(&[][..], |table| &table.slots);
         let is_active = |released: &&ReleasedSlot| {

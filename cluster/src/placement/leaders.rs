@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-/// The preferred leader of each row. A preferred one stays unless its node leads more than its share, which is the
-/// replicas it holds over the replicas per shard, rounded up: a choice within these shares always exists.
+/// Returns the preferred leader of each row. The current one stays unless its node leads more than its share: the
+/// replicas that it holds divided by the replicas per shard, rounded up. An assignment within these shares always
+/// exists.
 ///
-/// `nodes`: how many there are. `rows`: what each shard holds, never empty. `preferred`: as it was.
+/// `nodes` is the number of nodes. `rows` has each shard's nodes, and no row is empty. `preferred` is the current
+/// choice.
 pub(super) fn balance(nodes: usize, rows: &[Vec<usize>], preferred: Vec<Option<usize>>) -> Vec<usize> {
     let mut held = vec![0; nodes];
     let mut most = 1;
@@ -23,9 +25,9 @@ pub(super) fn balance(nodes: usize, rows: &[Vec<usize>], preferred: Vec<Option<u
     }
     let chosen: BTreeSet<usize> = led.iter().flatten().copied().collect();
     for (shard, row) in rows.iter().enumerate().filter(|(shard, _)| !chosen.contains(shard)) {
-        let room = |node: usize| share[node] as i64 - led[node].len() as i64;
+        let spare = |node: usize| share[node] as i64 - led[node].len() as i64;
         let turn = |place: usize| (place + row.len() - shard % row.len()) % row.len();
-        let best = row.iter().enumerate().max_by_key(|(place, node)| (room(**node), turn(*place)));
+        let best = row.iter().enumerate().max_by_key(|(place, node)| (spare(**node), turn(*place)));
         let (_, best) = best.expect("a row is never empty");
         led[*best].insert(shard);
     }
@@ -39,7 +41,7 @@ pub(super) fn balance(nodes: usize, rows: &[Vec<usize>], preferred: Vec<Option<u
     leaders
 }
 
-/// Takes one leadership from `start` along the shortest chain of swaps to a node with room.
+/// Moves one leadership from `start` along the shortest chain of swaps to a node below its share.
 fn hand_over(start: usize, rows: &[Vec<usize>], share: &[usize], led: &mut [BTreeSet<usize>]) -> bool {
     let mut came: Vec<Option<(usize, usize)>> = vec![None; led.len()];
     let mut queue = VecDeque::from([start]);

@@ -1,14 +1,18 @@
-//! The planner: which nodes hold the replicas of each shard, and which of them should lead.
+//! The placement planner: which nodes hold each shard's replicas, and which of them should lead.
 //!
-//! Per-zone, weight-proportional quotas; replicas that are in place stay; vacancies are filled by rendezvous
-//! hashing (HRW); only what exceeds a node's rounded-up quota moves; preferred leaders are balanced last, by swaps
-//! that move no data, and only when replicas move: one that a person has chosen stays. No pure hash balances as well, and this moves no more than one would.
+//! 1. Each node gets a quota of replicas, per zone and in proportion to its weight.
+//! 2. Existing replicas stay, and vacancies are filled by rendezvous hashing (HRW).
+//! 3. Replicas move only from nodes above their quota, or to nodes below it.
+//! 4. Preferred leaders are balanced last, by swaps that move no data. This happens only when replicas move, so an
+//!    operator's choice otherwise stays.
+//!
+//! No pure hash balances as well, and this moves no more replicas than one would.
 
 mod leaders;
 mod moves;
 mod quota;
 mod replicas;
-mod seats;
+mod seats/*=>voters*/;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,22 +27,23 @@ pub use seats::{SEATS_MIN, Sitter, next_seats};
 /// A node as the planner sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Store id.
+    /// The store ID.
     pub id: NodeId,
     /// Its zone; nodes of one zone fail together.
     pub zone: String,
     /// Relative capacity, at least 1.
     pub weight: u32,
-    /// False: it drains. Its replicas move away and it gets none. Nodes that are gone for good are left out.
+    /// False if the node is draining: its replicas move away and it gets no new ones. Omit permanently lost nodes
+    /// altogether.
     pub available: bool,
 }
 
-/// Plans the shard table: only the rows that change.
+/// Plans the shard table, and returns only the rows that change.
 ///
-/// `table`: the present rows (a row's `target`, where it has one, counts as what it holds). `nodes`: in any order.
-/// `shards`: how many there are. `replication`: replicas per shard, capped by the number of available nodes.
-/// The replicas of a shard spread over as many zones as there are. Without an available node there is no plan: it
-/// is empty. The same arguments give the same plan on every node.
+/// `table` has the current rows; a row's `target`, if any, counts as its replicas. `nodes` can be in any order.
+/// `shards` is the number of shards. `replication` is capped by the number of available nodes. A shard's replicas are
+/// spread over as many zones as possible. Without an available node the plan is empty. The same arguments produce the
+/// same plan on every node.
 pub fn plan<'a>(
     table: impl IntoIterator<Item = &'a ShardRecord>,
     nodes: &[Candidate],
@@ -57,7 +62,7 @@ pub fn plan<'a>(
     let kept = present.iter().map(|row| row.nodes.iter().filter_map(|id| index.get(id).copied()).collect()).collect();
     let rows = replicas::place(&slots, kept, replicas);
     let preferred: Vec<_> = present.iter().map(|row| index.get(&row.preferred).copied()).collect();
-    // Where no replica moves, leaders stay as they are: uneven, if a person has chosen some.
+    // If no replica moves, leaders stay as they are, even if an operator has made them uneven.
     let settled = rows.iter().zip(&present).zip(&preferred).all(|((row, present), preferred)| {
         let nodes = row.iter().map(|node| slots.nodes[*node].id).collect();
         present.holds(nodes) && preferred.is_some_and(|leader| row.contains(&leader))
@@ -75,8 +80,8 @@ pub fn plan<'a>(
     planned.zip(&present).filter(|(new, old)| !old.same(new)).map(|(new, _)| new).collect()
 }
 
-/// Spreads the leaders evenly over the replicas as they are, also where a person has chosen otherwise: only the rows that
-/// change. Rows whose replicas move are left to the end of their moves, and nothing is led by a node that is not available.
+/// Spreads the leaders evenly over the current replicas, overriding an operator's choices, and returns the rows that
+/// change. Skips rows with a move in progress, and never chooses an unavailable node.
 pub fn spread_leaders<'a>(table: impl IntoIterator<Item = &'a ShardRecord>, nodes: &[Candidate]) -> Vec<PlannedShard> {
     let available: Vec<u64> = nodes.iter().filter(|node| node.available).map(|node| node.id.0).collect();
     let at = |id: &u64| available.iter().position(|node| node == id);
@@ -94,7 +99,7 @@ pub fn spread_leaders<'a>(table: impl IntoIterator<Item = &'a ShardRecord>, node
     planned.zip(&table).filter(|(new, old)| new.preferred != old.preferred).map(|(new, _)| new).collect()
 }
 
-/// A row of the table as it is, or is coming to be.
+/// A row of the table: its target if a move is in progress, and otherwise its replicas.
 #[derive(Clone, Default)]
 struct Present {
     nodes: Vec<u64>,
@@ -121,7 +126,7 @@ fn present<'a>(table: impl IntoIterator<Item = &'a ShardRecord>, shards: usize) 
     present
 }
 
-/// The rendezvous score of a node for a shard; the highest wins. Nodes that come or go disturb no other choice.
+/// The rendezvous score of a node for a shard. The highest wins, and adding or removing a node affects no other choice.
 fn rendezvous_score(shard: usize, node: u64) -> u64 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&(shard as u64).to_le_bytes());

@@ -1,46 +1,46 @@
-//! The steps by which a Raft group comes to the replicas that the table gives it.
+//! The steps that change a Raft group's membership to that of the shard table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
 
-/// A group's membership as its leader sees it. It is committed and not joint: then the next change may begin.
+/// A group's membership as its leader sees it. It must be committed and not joint, so that the next change can begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The leader's own replica, and its node.
     pub leader: (u64, NodeId),
-    /// All replicas and their nodes; those that do not vote are being filled, or on their way out.
+    /// All replicas and their nodes. Non-voters are catching up or being removed.
     pub replicas: BTreeMap<u64, NodeId>,
-    /// Those that vote.
+    /// The replicas that vote.
     pub voters: BTreeSet<u64>,
-    /// The table says that the last move is over.
-    pub told: bool,
+    /// Whether the shard table already records the move as complete.
+    pub told/*=>is_reported*/: bool,
 }
 
-/// What a leader does next, so that its group becomes what the table says.
+/// A leader's next step towards the membership in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Move {
-    /// Another replica is to lead first: this one is on its way out, or makes room on its node.
-    HandOver,
-    /// A replica that is to receive the log, and does not vote yet.
+    /// Transfer leadership first: this replica is being removed, or replaced on the same node.
+    HandOver/*=>TransferLeadership*/,
+    /// Add a replica that receives the log but does not vote yet.
     AddLearner(u64, NodeId),
-    /// These are to vote.
+    /// Change the voters to this set.
     ChangeVoters(BTreeSet<u64>),
-    /// Replicas that vote no more leave the group.
+    /// Remove replicas that have stopped voting.
     DropLearners(BTreeSet<u64>),
-    /// The table is to hear that the move is over.
-    Tell,
+    /// Report to the registry that the move is complete.
+    Tell/*=>ReportMoved*/,
 }
 
-/// The next step towards `wanted` (replicas and their nodes): learners in, then the voters changed once all of them have caught
-/// up, then the old ones out, then the table told. `None`: nothing is to be done, or not yet.
+/// Returns the next step towards `wanted` (replicas and their nodes): add learners, change the voters once the learners
+/// have caught up, remove the old replicas, and report the move. Returns `None` if there is nothing to do yet.
 ///
-/// `caught_up`: whether a replica answers and has nearly all of the log. Without a majority of the new voters that has, the old
-/// ones stay: the group could commit nothing.
+/// `caught_up` reports whether a replica responds and has nearly the whole log. The old voters stay until a majority of
+/// the new ones has caught up, because the group could otherwise not commit.
 pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: impl Fn(u64) -> bool) -> Option<Move> {
     let (mine, here) = now.leader;
     if wanted.iter().any(|(replica, node)| *node == here && *replica != mine) {
-        // A node has room for one replica of a group.
+        // A node can hold only one replica of a group.
         return Some(Move::HandOver);
     }
     if let Some((replica, node)) = wanted.iter().find(|(replica, _)| !now.replicas.contains_key(replica)) {
@@ -52,7 +52,8 @@ pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: im
             return None;
         }
         let with_mine: BTreeSet<u64> = target.iter().copied().chain([mine]).collect();
-        // Who leads next takes this replica out. A leader that took itself out would leave the group to Raft's timeout.
+        // The next leader removes this replica. A leader that removed itself would leave the group waiting for an
+        // election timeout.
         if now.voters == with_mine {
             return Some(Move::HandOver);
         }
@@ -119,14 +120,14 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a group is, it becomes what is wanted, and its leader votes as long as it leads.
+        /// Every membership converges to the wanted one, and the leader is a voter throughout.
         #[test]
-        fn every_group_comes_to_what_is_wanted(
+        fn every_group_converges_to_the_wanted_membership(
             before in prop::collection::btree_set(1u64..7, 1..5),
             after in prop::collection::btree_set(1u64..7, 1..5),
             renewed in prop::collection::btree_set(1u64..7, 0..2),
         ) {
-            // A replica that is made anew on its node has another id.
+            // A replica that is rebuilt on its node has a new ID.
             let wanted: BTreeMap<u64, NodeId> =
                 after.iter().map(|node| (if renewed.contains(node) { node + 10 } else { *node }, NodeId(*node))).collect();
             let present: Vec<(u64, u64)> = before.iter().map(|node| (*node, *node)).collect();
@@ -136,7 +137,8 @@ mod tests {
                 match step {
                     Move::HandOver => {
                         let next = now.voters.iter().copied().find(|voter| *voter != now.leader.0 && wanted.contains_key(voter));
-                        // Alone, or among others that are to go as well, it cannot hand over: such plans are never made.
+                        // The leader cannot transfer if it is alone or all others are leaving too. The planner never
+                        // makes such plans.
                         let Some(next) = next else { return Ok(()) };
                         now.leader = (next, now.replicas[&next]);
                     }

@@ -21,7 +21,7 @@ pub(super) struct Zone {
     pub(super) max: usize,
 }
 
-/// The nodes by id, and what one shard's row looks like.
+/// The nodes by ID with their quotas, and the distribution of one shard's replicas over the zones.
 pub(super) struct Slots {
     pub(super) nodes: Vec<Slot>,
     pub(super) zones: Vec<Zone>,
@@ -62,17 +62,17 @@ pub(super) fn slots<'a>(nodes: impl Iterator<Item = &'a Candidate>, shards: usiz
 /// Sums of quotas may miss a whole number by less than this; all planners compute them in the same order.
 const ROUNDING: f64 = 1e-6;
 
-/// The evenest spread of one row over the zones, as far as their nodes reach.
+/// Returns the most even spread of one shard's replicas over the zones that their node counts allow.
 fn spread(members: &[Vec<usize>], replicas: usize) -> Vec<Zone> {
-    let room = |max: usize| members.iter().map(|zone| zone.len().min(max)).sum::<usize>();
-    let max = (1..=replicas).find(|max| room(*max) >= replicas).unwrap_or(replicas);
-    // With exactly as much room as replicas every zone holds its most.
-    let base = if room(max) == replicas { max } else { max - 1 };
+    let capacity = |max: usize| members.iter().map(|zone| zone.len().min(max)).sum::<usize>();
+    let max = (1..=replicas).find(|max| capacity(*max) >= replicas).unwrap_or(replicas);
+    // If the capacity equals the number of replicas, every zone holds its maximum.
+    let base = if capacity(max) == replicas { max } else { max - 1 };
     members.iter().map(|zone| Zone { base: zone.len().min(base), max: zone.len().min(max) }).collect()
 }
 
-/// Splits `total` by weight within limits (least, most), whose sums enclose it. Those whose share is outside get their
-/// limit and the rest is split again; of the two sides the one that is further out is settled first.
+/// Splits `total` by weight, within (minimum, maximum) limits whose sums enclose it. Shares outside their limits are
+/// clamped and the remainder is split again. The side with the larger violation is clamped first.
 fn share(total: f64, weights: &[f64], limits: &[(f64, f64)]) -> Vec<f64> {
     let mut quotas: Vec<Option<f64>> = vec![None; weights.len()];
     loop {

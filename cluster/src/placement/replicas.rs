@@ -1,4 +1,4 @@
-//! Gives each shard its replicas, moving as few as can be.
+//! Assigns each shard its replicas, moving as few as possible.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -6,9 +6,9 @@ use std::collections::{BTreeSet, VecDeque};
 use super::quota::Slots;
 use super::rendezvous_score;
 
-/// The rows of the new table as indexes of `slots.nodes`; what stays is first, in its old order.
+/// Returns the new rows as indexes into `slots.nodes`. Replicas that stay come first, in their old order.
 ///
-/// `kept`: what each shard holds on available nodes.
+/// `kept` has each shard's current replicas on available nodes.
 pub(super) fn place(slots: &Slots, kept: Vec<Vec<usize>>, replicas: usize) -> Vec<Vec<usize>> {
     let mut board = Board { slots, rows: vec![Vec::new(); kept.len()], held: vec![BTreeSet::new(); slots.nodes.len()] };
     for (shard, row) in kept.into_iter().enumerate() {
@@ -37,7 +37,7 @@ struct Board<'a> {
     held: Vec<BTreeSet<usize>>,
 }
 
-/// How a search came to a node: `shard` would move here from `from`.
+/// How a search reached a node: `shard` would move to it from `from`.
 #[derive(Clone, Copy)]
 struct Step {
     from: usize,
@@ -52,7 +52,7 @@ impl Board<'_> {
     }
 
     fn remove(&mut self, shard: usize, node: usize) {
-        assert!(self.held[node].remove(&shard), "only what is held is removed");
+        assert!(self.held[node].remove(&shard), "only an existing replica is removed");
         self.rows[shard].retain(|held| *held != node);
     }
 
@@ -60,7 +60,7 @@ impl Board<'_> {
         self.rows[shard].iter().filter(|node| self.slots.nodes[**node].zone == zone).count()
     }
 
-    /// Whether `shard` may come to `node`, if it leaves `leaving` for it.
+    /// Whether `node` may get a replica of `shard`, optionally in place of the one on `leaving`.
     fn allowed(&self, shard: usize, node: usize, leaving: Option<usize>) -> bool {
         if self.held[node].contains(&shard) {
             return false;
@@ -72,7 +72,7 @@ impl Board<'_> {
         }
         let count = self.in_zone(shard, to);
         let zone = &self.slots.zones[to];
-        // An extra that leaves makes room for another one.
+        // Moving a replica that exceeds its zone's base lets another zone exceed its own.
         let gone = from.is_some_and(|from| self.in_zone(shard, from) > self.slots.zones[from].base);
         count < zone.base || (count < zone.max && self.extras(shard) - usize::from(gone) < self.slots.extras)
     }
@@ -83,12 +83,12 @@ impl Board<'_> {
         zones.map(|(index, zone)| self.in_zone(shard, index).saturating_sub(zone.base)).sum()
     }
 
-    /// Nodes that can give one away and are not below their quota then.
+    /// Returns the nodes that can lose a replica without falling below their quota.
     fn sated(&self) -> Vec<usize> {
         (0..self.held.len()).filter(|node| self.held[*node].len() > self.slots.nodes[*node].floor).collect()
     }
 
-    /// 0: the node is below its quota; 1: it has room up to the rounded-up quota; 2: it is full.
+    /// Returns 0 if the node is below its quota, 1 if it is below its rounded-up quota, and 2 if it is full.
     fn fullness(&self, node: usize) -> u8 {
         let held = self.held[node].len();
         let slot = &self.slots.nodes[node];
@@ -117,7 +117,8 @@ impl Board<'_> {
         self.remove(shard, worst);
     }
 
-    /// Fills one vacancy: with the node below its quota that has the highest score, else by making room along a shortest path.
+    /// Fills one vacancy with the emptiest allowed node, by score. If all are full, first frees capacity along a
+    /// shortest path.
     fn fill(&mut self, shard: usize) -> bool {
         let nodes: Vec<usize> = (0..self.slots.nodes.len()).filter(|node| self.allowed(shard, *node, None)).collect();
         let like = |node: usize| rendezvous_score(shard, self.slots.nodes[node].id);
@@ -128,7 +129,8 @@ impl Board<'_> {
             self.add(shard, best);
             return true;
         }
-        // The quotas have room for all, so there is a path; without one balance gives way, not the replica.
+        // The quotas add up to all replicas, so a path should exist. If not, accept an imbalance rather than a missing
+        // replica.
         let start = self.make_room(&nodes, 2).unwrap_or(best);
         self.add(shard, start);
         true
@@ -150,7 +152,7 @@ impl Board<'_> {
         best.is_some() || self.make_room(&[node], 2).is_some()
     }
 
-    /// Moves one replica to a node below its quota, or to another such node if that is all there is to do.
+    /// Moves one replica to a node below its quota, or, failing that, to another such node.
     fn feed(&mut self, to: usize) -> bool {
         let mut best = None;
         let sated = self.sated();
@@ -167,9 +169,10 @@ impl Board<'_> {
         best.is_some() || self.make_room(&sated, 1).is_some()
     }
 
-    /// Frees one place on one of `starts` by the fewest moves, the last of them to a node whose fullness is below `full`:
-    /// a breadth-first search for an augmenting path. On a shortest one the moves do not disturb each other.
-    fn make_room(&mut self, starts: &[usize], full: u8) -> Option<usize> {
+    /// Frees capacity for one replica on one of `starts` with the fewest moves, the last to a node whose fullness is
+    /// below `full`. This is a breadth-first search for an augmenting path. The moves of a shortest path do not
+    /// interfere with each other.
+    fn make_room/*=>free_capacity*/(&mut self, starts: &[usize], full: u8) -> Option<usize> {
         let mut steps: Vec<Option<Step>> = vec![None; self.slots.nodes.len()];
         let mut seen: BTreeSet<usize> = starts.iter().copied().collect();
         let mut queue: VecDeque<usize> = starts.iter().copied().collect();
@@ -191,7 +194,7 @@ impl Board<'_> {
         None
     }
 
-    /// Makes the moves of a path that ends at `to`; the start of it.
+    /// Applies the moves of the path that ends at `to`, and returns its start.
     fn shift(&mut self, steps: &[Option<Step>], mut to: usize) -> usize {
         while let Some(Step { from, shard }) = steps[to] {
             self.remove(shard, from);

@@ -51,8 +51,9 @@ fn nodes(count: u64, zones: u64, weights: &[u32]) -> Vec<Candidate> {
         .collect()
 }
 
-/// Nodes, zones, shards, weights; then the most that is allowed: peaks of replicas and leaders, and moves on add and
-/// on remove as multiples of the proportional minimum. The figures are those that other tables are measured by.
+/// Each row has nodes, zones, shards and weights, and then the limits: peak replicas, peak leaders, and the moves after
+/// adding and after removing a node, as multiples of the proportional minimum. Other placement schemes are compared on
+/// the same figures.
 const FIGURES: [(u64, u64, u32, &[u32], f64, f64, f64, f64); 4] = [
     (5, 1, 256, &[100], 1.01, 1.02, 1.02, 1.05),
     (12, 3, 256, &[100], 1.02, 1.04, 1.02, 1.10),
@@ -106,7 +107,7 @@ fn a_thousand_nodes_are_planned() {
 }
 
 #[test]
-fn a_node_that_comes_back_under_a_new_id_takes_what_it_had() {
+fn a_node_with_a_new_id_gets_its_former_share() {
     let mut three = nodes(3, 3, &[100]);
     let mut table = Table::default();
     assert_eq!(table.plan(&three, 64, 3).len(), 64);
@@ -142,7 +143,7 @@ fn a_draining_node_is_emptied_and_leads_nothing() {
 }
 
 #[test]
-fn a_target_counts_as_what_is_held() {
+fn a_target_counts_as_the_current_replicas() {
     let three = nodes(3, 1, &[100]);
     let mut table = Table::default();
     table.plan(&three, 8, 3);
@@ -164,18 +165,18 @@ fn a_leader_that_a_person_chose_stays_until_replicas_move() {
     assert!(plan(table.0.values(), three, 8, 3).is_empty(), "uneven, as it was chosen");
     table.plan(&four, 8, 3);
     let led = table.0.values().filter(|row| row.preferred == chosen).count();
-    assert!((1..=3).contains(&led), "spread anew, but what fits stays: {led}");
+    assert!((1..=3).contains(&led), "rebalanced, but its share stays: {led}");
 }
 
 #[test]
-fn leaders_are_spread_evenly_when_a_person_asks_for_it() {
+fn leaders_are_spread_evenly_on_request() {
     let three = nodes(3, 1, &[100]);
     let mut table = Table::default();
     table.plan(&three, 9, 3);
     let chosen = three[0].id.0;
     table.0.values_mut().for_each(|row| row.preferred = chosen);
     let spread = spread_leaders(table.0.values(), &three);
-    assert_eq!(spread.len(), 6, "what fits stays: {spread:?}");
+    assert_eq!(spread.len(), 6, "its share stays: {spread:?}");
     for row in &spread {
         let held: Vec<u64> = table.0[&row.shard].replicas.iter().map(|replica| replica.node).collect();
         assert!(held == row.nodes && held.contains(&row.preferred), "no replica moves");

@@ -1,4 +1,4 @@
-//! How long nodes have been away.
+//! Tracks how long nodes have been down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,16 +7,16 @@ use crate::ids::NodeId;
 use crate::registry::State;
 use crate::view::{ClusterView, MemberState};
 
-/// Since when nodes are down, as the registry's leader sees it. Who begins to lead begins to count: what it saw before may
-/// have been its own absence.
+/// Since when each node has been down, as the registry leader sees it. A new leader starts from scratch, because it may
+/// itself have been the one that was cut off.
 #[derive(Debug, Default)]
 pub struct Absences {
     since: BTreeMap<NodeId, Instant>,
 }
 
 impl Absences {
-    /// Takes in which nodes of the registry are there. A suspect one is: it may only be slow.
-    pub fn look(&mut self, now: Instant, state: &State, view: &ClusterView) {
+    /// Updates the set of registered nodes that are down. A suspect node counts as up, because it may only be slow.
+    pub fn look/*=>observe*/(&mut self, now: Instant, state: &State, view: &ClusterView) {
         let is_up = |id: NodeId| {
             let state = view.members.get(&id).map(|member| member.state);
             id == view.me || matches!(state, Some(MemberState::Alive | MemberState::Suspect))
@@ -26,11 +26,11 @@ impl Absences {
     }
 
     /// Whether a node is down.
-    pub fn is_away(&self, node: NodeId) -> bool {
+    pub fn is_away/*=>is_down*/(&self, node: NodeId) -> bool {
         self.since.contains_key(&node)
     }
 
-    /// The nodes that have been down for longer than `forget_after`: they are not waited for.
+    /// Returns the nodes that have been down for longer than `forget_after`, and are treated as permanently lost.
     pub fn gone(&self, now: Instant, forget_after: Duration) -> BTreeSet<NodeId> {
         let is_gone = |since: Instant| now.saturating_duration_since(since) > forget_after;
         self.since.iter().filter(|(_, since)| is_gone(**since)).map(|(node, _)| *node).collect()

@@ -1,16 +1,16 @@
-//! Who writes the first membership of a new group.
+//! Decides which node writes the first membership of a new Raft group.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::ids::RaftGroup;
 
-/// The preferred node writes it; the others after this.
+/// The preferred node writes it immediately, and the others after this delay.
 const OTHERS_AFTER: Duration = Duration::from_secs(5);
 
-/// New groups here that have no membership yet, and since when they are known.
+/// The local groups that have no membership yet, and since when.
 #[derive(Debug, Default)]
-pub struct Founding {
+pub struct Founding/*=>GroupBootstrap*/ {
     since: BTreeMap<RaftGroup, Instant>,
 }
 
@@ -21,8 +21,8 @@ impl Founding {
         is_preferred || now.saturating_duration_since(since) >= OTHERS_AFTER
     }
 
-    /// The group has its membership.
-    pub fn founded(&mut self, group: RaftGroup) {
+    /// Records that the group has its first membership.
+    pub fn founded/*=>bootstrapped*/(&mut self, group: RaftGroup) {
         self.since.remove(&group);
     }
 }

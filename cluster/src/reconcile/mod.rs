@@ -1,8 +1,11 @@
-//! How a node's replicas become what the shard table says: which it should have, which are made anew, who leads them next, and
-//! what the registry's leader plans. `placement` says where replicas belong; this says what follows for one node now.
+//! Reconciles a node's replicas with the shard table: which it should have, which must be rebuilt, and who should lead
+//! them.
+//!
+//! It also contains the registry leader's planning. [`crate::placement`] computes where replicas belong; this module
+//! decides a node's next action.
 
 mod absence;
-mod founding;
+mod founding/*=>bootstrap*/;
 mod planning;
 mod repair;
 mod succession;
@@ -20,7 +23,8 @@ pub use planning::{Seated, plan_seats, plan_shards};
 pub use repair::{Repair, Repairs, spares};
 pub use succession::{Successions, Voter, next_to_ask, successor};
 
-/// The replicas of a group and their nodes, as the table gives them or is to give them.
+/// Returns the replicas and nodes that a group should have: its target if a move is in progress, and otherwise its
+/// current replicas.
 pub fn wanted(state: &State, group: RaftGroup) -> Option<BTreeMap<u64, NodeId>> {
     let nodes_of = |replicas: &[ReplicaRecord]| replicas.iter().map(|it| (it.replica_id, NodeId(it.node))).collect();
     match group.shard() {
@@ -31,7 +35,8 @@ pub fn wanted(state: &State, group: RaftGroup) -> Option<BTreeMap<u64, NodeId>> 
     }
 }
 
-/// The replica that the table gives a node: in `target`, where a failed one has its successor, or else in `replicas`.
+/// Returns the replica that the table assigns to a node. `target` takes precedence, because it has the replacement of a
+/// failed replica.
 pub fn replica_on(state: &State, group: RaftGroup, node: NodeId) -> Option<u64> {
     let of = |row: &ShardRecord| {
         row.target.iter().chain(&row.replicas).find(|replica| replica.node == node.0).map(|replica| replica.replica_id)
@@ -42,13 +47,14 @@ pub fn replica_on(state: &State, group: RaftGroup, node: NodeId) -> Option<u64> 
     }
 }
 
-/// Whether the table has done with a replica that runs on `node`.
+/// Whether a replica on `node` should be deleted.
 ///
-/// One that another plan has left out may vote already: it stays until the move is over, or its group could lose its majority.
+/// A replica that a newer plan omits may already be a voter. It stays until the move is complete, or its group could
+/// lose its quorum.
 pub fn is_left_over(state: &State, group: RaftGroup, node: NodeId, replica: u64) -> bool {
     let is_known = group.shard().is_none_or(|shard| state.shard(shard).is_some());
     match replica_on(state, group, node) {
-        // Its successor on this node waits for its room.
+        // The table assigns this node a newer replica, which cannot start until this one is removed.
         Some(given) => given != replica,
         None => is_known && state.is_settled(group),
     }

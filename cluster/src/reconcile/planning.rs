@@ -1,4 +1,4 @@
-//! What the registry's leader changes in the shard table and in the registry's own group.
+//! The registry leader's changes to the shard table and to the registry's own voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,8 @@ use crate::ids::{NodeId, ShardId};
 use crate::placement::{Candidate, Sitter, next_seats, plan};
 use crate::registry::{State, holds_replicas};
 
-/// The next change of the shard table: when it is not formed, or nodes have come, are drained, or are `gone` for good. `None`:
-/// nothing is to be changed now.
+/// Returns the next change of the shard table, or `None` if none is due. A change is needed for the first plan, and
+/// when nodes join, drain or are permanently `gone`.
 pub fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) -> Option<PlanShards> {
     let nodes = state.nodes().filter(|node| !gone.contains(&NodeId(node.id)));
     let candidates: Vec<Candidate> = nodes
@@ -21,53 +21,52 @@ pub fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) 
             available: holds_replicas(node),
         })
         .collect();
-    // The first plan waits until every founder is there: all its groups need a majority at once.
+    // The first plan waits for all initial nodes, because every group needs a quorum from the start.
     let is_formed = state.shards().next().is_some();
     if !is_formed && candidates.iter().any(|candidate| absences.is_away(candidate.id)) {
         return None;
     }
     let mut shards = plan(state.shards(), &candidates, state.shards_total(), state.replication());
-    // A move that can come to its end does so before the next one.
+    // A move that can still complete must do so before the shard's next one.
     let ids: BTreeSet<u64> = candidates.iter().map(|candidate| candidate.id.0).collect();
-    let goes_on = |row: &ShardRecord| !row.target.is_empty() && row.target.iter().all(|it| ids.contains(&it.node));
-    shards.retain(|planned| !state.shard(ShardId(planned.shard)).is_some_and(goes_on));
+    let can_complete = |row: &ShardRecord| !row.target.is_empty() && row.target.iter().all(|it| ids.contains(&it.node));
+    shards.retain(|planned| !state.shard(ShardId(planned.shard)).is_some_and(can_complete));
     (!shards.is_empty()).then(|| PlanShards { base_version: state.shards_version(), shards })
 }
 
-/// The registry's own group, as its leader sees it: replicas and their nodes.
+/// The registry's Raft membership as its leader sees it, as replica IDs and their nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seated {
-    /// All of them.
+pub struct Seated/*=>RegistryMembership*/ {
+    /// Voters and learners.
     pub replicas: BTreeMap<u64, NodeId>,
-    /// Those that vote.
     pub voters: BTreeMap<u64, NodeId>,
 }
 
-/// The next change of the registry's voters, which follow the nodes: one at a time, and the next only when the group has made
-/// the last. `None`: they are as they should be, or not yet.
-pub fn plan_seats(
+/// Returns the next change of the registry's voters. Changes are made one at a time, each after the Raft group has
+/// completed the previous one. Returns `None` if none is due.
+pub fn plan_seats/*=>plan_voters*/(
     state: &State,
     group: &Seated,
     absences: &Absences,
     gone: &BTreeSet<NodeId>,
     voters_max: usize,
 ) -> Option<PlanSeats> {
-    let seats: BTreeMap<u64, NodeId> = state.registry_seats().map(|(node, replica)| (replica, node)).collect();
-    // One that is gone before it came to vote would hold up all that come after it.
-    let is_made = seats.iter().all(|(replica, node)| group.voters.get(replica) == Some(node) || gone.contains(node))
-        && group.replicas.keys().all(|replica| seats.contains_key(replica));
+    let assigned: BTreeMap<u64, NodeId> = state.registry_seats().map(|(node, replica)| (replica, node)).collect();
+    // A member that is lost before it becomes a voter would otherwise block all later changes.
+    let is_made = assigned.iter().all(|(replica, node)| group.voters.get(replica) == Some(node) || gone.contains(node))
+        && group.replicas.keys().all(|replica| assigned.contains_key(replica));
     if !is_made || state.has_release_1_node() {
         return None;
     }
-    let sitter = |node: &NodeRecord| {
+    let candidate = |node: &NodeRecord| {
         let id = NodeId(node.id);
         let seated = node.registry_replica_id != 0;
-        // A node that is away and may come back takes no seat.
+        // A node that is down is never added, even if it may return.
         let gone = if seated { gone.contains(&id) } else { absences.is_away(id) };
         Sitter { id, zone: node.zone.clone(), seated, gone, draining: !holds_replicas(node) }
     };
-    let nodes: Vec<Sitter> = state.nodes().map(sitter).collect();
+    let nodes: Vec<Sitter> = state.nodes().map(candidate).collect();
     let next = next_seats(&nodes, voters_max)?;
-    let present = seats.into_values().map(|node| node.0).collect();
+    let present = assigned.into_values().map(|node| node.0).collect();
     Some(PlanSeats { present, nodes: next.iter().map(|node| node.0).collect() })
 }

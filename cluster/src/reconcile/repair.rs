@@ -1,5 +1,5 @@
-//! What becomes of a replica that failed a check: a new one under a new id takes its place, empty, and is filled by the others. One
-//! that may have forgotten its votes must not vote again under its old id.
+//! Rebuilds a replica that failed an integrity check. An empty replica with a new ID replaces it, and catches up from
+//! the others. The old ID must not vote again, because the replica may have forgotten its votes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,52 +7,55 @@ use std::time::{Duration, Instant};
 use crate::ids::{NodeId, RaftGroup};
 use crate::quorum::{Members, is_quorum};
 
-/// The registry is asked again for a new replica after this.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// The delay before a replacement is requested from the registry again.
+const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_secs(5);
 
-/// Whether a group can go on without its replica on `me`, and fill the successor: a quorum of its voters is usable elsewhere.
-pub fn spares(me: NodeId, members: &Members, is_usable: impl Fn(NodeId) -> bool) -> bool {
+/// Whether a group can continue without its replica on `me` and rebuild it, because a quorum of its voters is usable
+/// elsewhere.
+pub fn spares/*=>has_quorum_without*/(me: NodeId, members: &Members, is_usable: impl Fn(NodeId) -> bool) -> bool {
     is_quorum(&members.voters, |replica| {
         members.replicas.get(&replica).is_some_and(|node| *node != me && is_usable(*node))
     })
 }
 
-/// What is to be done about a replica that is out of use.
+/// The next step for a failed replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// Nothing yet.
     Wait,
-    /// Ask the registry for another in place of this one.
-    Ask(u64),
-    /// The registry has given its successor, this one: the old one goes.
+    /// Request a replacement for this replica from the registry.
+    Ask/*=>RequestReplacement*/(u64),
+    /// The registry has assigned this replacement, so delete the old replica.
     Renew(u64),
 }
 
-/// Replicas that failed for which this process has asked for another: their ids, and when it may ask again.
+/// The failed replicas for which this process has requested a replacement, and when it may repeat the request.
 #[derive(Debug, Default)]
 pub struct Repairs {
-    asked: BTreeMap<RaftGroup, (u64, Instant)>,
+    asked/*=>requested*/: BTreeMap<RaftGroup, (u64, Instant)>,
 }
 
 impl Repairs {
-    /// What is to be done about a group's replica here. `given`: the one that the table gives this node. `had`: the one that
-    /// failed, if its journal still tells. `is_spared`: the group is known to go on without it.
+    /// Returns the next step for a group's failed replica on this node. `given` is the replica that the table assigns
+    /// to the node. `had` is the failed one, if the journal still identifies it. `is_spared` is whether the group is
+    /// known to have a quorum without it.
     pub fn next(&mut self, now: Instant, group: RaftGroup, given: u64, had: Option<u64>, is_spared: bool) -> Repair {
-        let asked = self.asked.get(&group).copied();
-        // Ids are given in order. A copy of the registry that is behind may still name one that was replaced before.
-        match had.or(asked.map(|(replica, _)| replica)) {
+        let requested = self.asked.get(&group).copied();
+        // IDs are assigned in increasing order. An outdated registry may still name a replica that was already
+        // replaced.
+        match had.or(requested.map(|(replica, _)| replica)) {
             Some(failed) if given > failed => return Repair::Renew(given),
             Some(failed) if given < failed => return Repair::Wait,
             _ => {}
         }
-        if !is_spared || asked.is_some_and(|(replica, again)| replica == given && again > now) {
+        if !is_spared || requested.is_some_and(|(replica, again)| replica == given && again > now) {
             return Repair::Wait;
         }
         self.asked.insert(group, (given, now + AGAIN_AFTER));
         Repair::Ask(given)
     }
 
-    /// The replica that failed is gone.
+    /// Records that the failed replica has been deleted.
     pub fn renewed(&mut self, group: RaftGroup) {
         self.asked.remove(&group);
     }

@@ -1,47 +1,46 @@
-//! Who leads a group after this node.
+//! Chooses the target of a leadership transfer.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::ids::{NodeId, RaftGroup};
 
-/// Groups handed to other nodes per round, by one node.
+/// Maximum number of leadership transfers per node and round.
 const PER_ROUND: usize = 4;
-/// A group that would not be handed over is left alone for this long.
-const AGAIN_AFTER: Duration = Duration::from_secs(30);
+/// The minimum time between two transfer attempts for one group.
+const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_secs(30);
 
 /// A voter of a group on another node, as the group's leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Voter {
-    /// Where it is.
     pub node: NodeId,
-    /// It has the log, and its node is up and does not stop.
+    /// Whether it has caught up, and its node is up and not shutting down.
     pub is_ready: bool,
-    /// Its node has room on its disk and is not drained.
+    /// Whether its node has disk space and is not draining.
     pub is_fit: bool,
 }
 
-/// Who should lead a group in this node's stead: the `preferred` node, or any that is fit if this node is to give up what it
-/// leads (`gives_up`), because its disk is full or it is drained. `others`: the group's voters elsewhere.
-pub fn successor(preferred: Option<NodeId>, gives_up: bool, others: &[Voter]) -> Option<NodeId> {
+/// Returns the node that should lead a group instead of this one: `preferred`, or any fit node if this one
+/// `must_transfer` because its disk is full or it is draining. `others` are the group's voters on other nodes.
+pub fn successor(preferred: Option<NodeId>, must_transfer: bool, others: &[Voter]) -> Option<NodeId> {
     let mut able = others.iter().filter(|voter| voter.is_ready && voter.is_fit).map(|voter| voter.node);
-    match gives_up {
+    match must_transfer {
         true => able.max_by_key(|node| Some(*node) == preferred),
         false => able.find(|node| Some(*node) == preferred),
     }
 }
 
-/// For a node that stops, and for a replica that is to go: whom to ask next to lead. `asked`: how often each was asked before. The
-/// preferred node comes first, one that is unfit last, and who did not take over comes after the others.
-pub fn next_to_ask(preferred: Option<NodeId>, others: &[Voter], asked: &BTreeMap<NodeId, u32>) -> Option<NodeId> {
+/// Returns the next transfer target for a node that is shutting down or a replica that is being removed. `attempts`
+/// counts the earlier attempts per node. The least tried node comes first, then a fit one, then the preferred one.
+pub fn next_to_ask/*=>next_transfer_target*/(preferred: Option<NodeId>, others: &[Voter], attempts: &BTreeMap<NodeId, u32>) -> Option<NodeId> {
     let rank = |voter: &&Voter| {
-        let times = asked.get(&voter.node).copied().unwrap_or(0);
+        let times = attempts.get(&voter.node).copied().unwrap_or(0);
         (times, !voter.is_fit, Some(voter.node) != preferred, voter.node)
     };
     others.iter().filter(|voter| voter.is_ready).min_by_key(rank).map(|voter| voter.node)
 }
 
-/// Spreads hand-overs over time: a few per round, and none of a group again soon.
+/// Rate-limits leadership transfers, per round and per group.
 #[derive(Debug, Default)]
 pub struct Successions {
     again: BTreeMap<RaftGroup, Instant>,
@@ -49,18 +48,18 @@ pub struct Successions {
 }
 
 impl Successions {
-    /// A round begins.
+    /// Starts a round.
     pub fn begin(&mut self, now: Instant) {
         self.this_round = 0;
         self.again.retain(|_, again| *again > now);
     }
 
-    /// Whether a group may be handed over in this round.
+    /// Whether a group's leadership may be transferred in this round.
     pub fn may(&self, group: RaftGroup) -> bool {
         self.this_round < PER_ROUND && !self.again.contains_key(&group)
     }
 
-    /// It is.
+    /// Records a transfer attempt.
     pub fn handed(&mut self, now: Instant, group: RaftGroup) {
         self.this_round += 1;
         self.again.insert(group, now + AGAIN_AFTER);

@@ -1,4 +1,4 @@
-//! Tables of what a node is told to do.
+//! Table tests of a node's reconciliation decisions.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,8 @@ fn replicas(of: &[(u64, u64)]) -> Vec<ReplicaRecord> {
     of.iter().map(|(replica_id, node)| ReplicaRecord { replica_id: *replica_id, node: *node }).collect()
 }
 
-/// Nodes 1 to `nodes`, the first three with a seat; the rows are replicas and target of a shard.
+/// Returns a registry with nodes 1 to `nodes`, of which the first three vote. Each row has a shard's replicas and
+/// target.
 fn state(nodes: u64, rows: &[(&[(u64, u64)], &[(u64, u64)])]) -> State {
     let node = |id| NodeRecord {
         id,
@@ -94,7 +95,7 @@ fn the_table_gives_each_node_its_replica() {
         (&moving, 4, 24, false),
         (&over, 3, 13, true),
         (&over, 4, 24, false),
-        // Its successor has come.
+        // The replica has been replaced.
         (&over, 1, 10, true),
     ];
     for (state, node, replica, left_over) in cases {
@@ -116,18 +117,18 @@ fn absence_counts_from_when_it_was_seen_and_ends_with_a_return() {
 }
 
 #[test]
-fn the_preferred_node_founds_a_group_and_the_others_after_a_while() {
-    let mut founding = Founding::default();
+fn the_preferred_node_bootstraps_a_group_before_the_others() {
+    let mut bootstrap = Founding::default();
     let start = origin();
-    assert!(founding.writes(start, SHARD, true) && !founding.writes(start, SHARD, false));
-    assert!(!founding.writes(start + 4 * SECOND, SHARD, false) && founding.writes(start + 5 * SECOND, SHARD, false));
-    founding.founded(SHARD);
-    assert!(!founding.writes(start + 6 * SECOND, SHARD, false), "another group under the same number");
+    assert!(bootstrap.writes(start, SHARD, true) && !bootstrap.writes(start, SHARD, false));
+    assert!(!bootstrap.writes(start + 4 * SECOND, SHARD, false) && bootstrap.writes(start + 5 * SECOND, SHARD, false));
+    bootstrap.founded(SHARD);
+    assert!(!bootstrap.writes(start + 6 * SECOND, SHARD, false), "another group under the same number");
 }
 
 #[test]
 fn a_replica_is_taken_out_of_use_only_where_the_others_suffice() {
-    let told: [(&[&[u64]], &[u64], bool); 8] = [
+    let cases: [(&[&[u64]], &[u64], bool); 8] = [
         (&[&[1]], &[], false),
         (&[&[1, 2]], &[], false),
         (&[&[1, 2, 3]], &[], true),
@@ -137,7 +138,7 @@ fn a_replica_is_taken_out_of_use_only_where_the_others_suffice() {
         (&[&[1, 2, 3], &[2, 4, 5]], &[], true),
         (&[&[1, 2, 3], &[2, 4, 5]], &[3], false),
     ];
-    for (voters, down, spared) in told {
+    for (voters, down, spared) in cases {
         let members = Members {
             voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
             replicas: voters.concat().into_iter().map(|replica| (replica, NodeId(replica))).collect(),
@@ -149,8 +150,8 @@ fn a_replica_is_taken_out_of_use_only_where_the_others_suffice() {
 #[test]
 fn a_failed_replica_is_replaced_once_others_lead_and_its_successor_is_known() {
     let start = origin();
-    // (at, given, had, is_led, what is to be done)
-    let told = [
+    // (time, assigned replica, failed replica, whether the group has a quorum without it, expected step)
+    let identified = [
         (0, 7, Some(7), false, Repair::Wait),
         (0, 7, Some(7), true, Repair::Ask(7)),
         (4, 7, Some(7), true, Repair::Wait),
@@ -159,10 +160,10 @@ fn a_failed_replica_is_replaced_once_others_lead_and_its_successor_is_known() {
         (6, 5, Some(7), true, Repair::Wait),
         (6, 9, Some(7), false, Repair::Renew(9)),
     ];
-    // A damaged journal does not tell which replica it was: what was asked for does.
-    let untold =
+    // A corrupt journal does not identify the failed replica, so the earlier request does.
+    let unidentified =
         [(0, 7, None, true, Repair::Ask(7)), (1, 7, None, true, Repair::Wait), (2, 9, None, true, Repair::Renew(9))];
-    for steps in [&told[..], &untold[..]] {
+    for steps in [&identified[..], &unidentified[..]] {
         let mut repairs = Repairs::default();
         for (at, given, had, is_led, repair) in steps {
             assert_eq!(repairs.next(start + *at * SECOND, SHARD, *given, *had, *is_led), *repair, "{at} s: {given}");
@@ -176,8 +177,8 @@ fn a_failed_replica_is_replaced_once_others_lead_and_its_successor_is_known() {
 fn successors_are_preferred_ready_and_fit() {
     let voter = |node, is_ready, is_fit| Voter { node: NodeId(node), is_ready, is_fit };
     let others = [voter(2, true, true), voter(3, true, false), voter(4, true, true), voter(5, false, true)];
-    // (preferred, gives up, successor)
-    for (preferred, gives_up, next) in [
+    // (preferred, must transfer, successor)
+    for (preferred, must_transfer, next) in [
         (1, false, None),
         (2, false, Some(2)),
         (3, false, None),
@@ -186,19 +187,19 @@ fn successors_are_preferred_ready_and_fit() {
         (3, true, Some(4)),
         (1, true, Some(4)),
     ] {
-        let found = successor(Some(NodeId(preferred)), gives_up, &others);
-        assert_eq!(found, next.map(NodeId), "{preferred}, gives up: {gives_up}");
+        let found = successor(Some(NodeId(preferred)), must_transfer, &others);
+        assert_eq!(found, next.map(NodeId), "{preferred}, must transfer: {must_transfer}");
     }
-    let mut asked = BTreeMap::new();
+    let mut attempts = BTreeMap::new();
     let order: Vec<u64> = (0..5)
         .map(|_| {
-            let next = next_to_ask(Some(NodeId(4)), &others, &asked).expect("some are ready");
-            *asked.entry(next).or_default() += 1;
+            let next = next_to_ask(Some(NodeId(4)), &others, &attempts).expect("some are ready");
+            *attempts.entry(next).or_default() += 1;
             next.0
         })
         .collect();
     assert_eq!(order, [4, 2, 3, 4, 2]);
-    assert_eq!(next_to_ask(None, &others[3..], &asked), None);
+    assert_eq!(next_to_ask(None, &others[3..], &attempts), None);
 }
 
 #[test]
@@ -223,7 +224,7 @@ fn few_groups_are_handed_over_in_a_round_and_none_again_soon() {
 }
 
 #[test]
-fn the_table_is_planned_when_all_founders_are_there_and_moves_come_to_their_end() {
+fn planning_waits_for_initial_nodes_and_for_moves_in_progress() {
     let start = origin();
     let new = state(3, &[]);
     assert_eq!(plan_shards(&new, &absences(&new, &[3], start), &Default::default()), None, "3 is not there yet");
@@ -242,7 +243,7 @@ fn the_table_is_planned_when_all_founders_are_there_and_moves_come_to_their_end(
 }
 
 #[test]
-fn an_edge_node_takes_nobodys_place() {
+fn an_edge_node_replaces_no_other_node() {
     let mut record = state(4, &[(&[(11, 1), (12, 2), (13, 3)], &[])]).to_proto();
     record.nodes[3].edge = true;
     let with_edge = State::from_proto(record).expect("a good state");
@@ -251,12 +252,12 @@ fn an_edge_node_takes_nobodys_place() {
     assert!(shards.iter().all(|shard| !shard.nodes.contains(&4)), "{shards:?}");
     let voters: BTreeMap<u64, NodeId> = (1..=3).map(|id| (id, NodeId(id))).collect();
     let group = Seated { replicas: voters.clone(), voters };
-    let seats = plan_seats(&with_edge, &group, &Absences::default(), &gone, 5).map(|plan| plan.nodes);
-    assert!(seats.is_none_or(|seats| !seats.contains(&4)));
+    let planned = plan_seats(&with_edge, &group, &Absences::default(), &gone, 5).map(|plan| plan.nodes);
+    assert!(planned.is_none_or(|planned| !planned.contains(&4)));
 }
 
 #[test]
-fn seats_change_one_at_a_time() {
+fn voters_change_one_at_a_time() {
     let start = origin();
     let five = state(5, &[]);
     let seated = |ids: &[u64]| -> BTreeMap<u64, NodeId> { ids.iter().map(|id| (*id, NodeId(*id))).collect() };
@@ -266,7 +267,7 @@ fn seats_change_one_at_a_time() {
         plan_seats(&five, group, &absences(&five, down, start), &gone, 5).map(|plan| plan.nodes)
     };
     assert_eq!(plan(&group, &[], &[]), Some(vec![1, 2, 3, 4]));
-    assert_eq!(plan(&group, &[4], &[]), None, "with 4 away there are four nodes, and three seats are enough");
+    assert_eq!(plan(&group, &[4], &[]), None, "with 4 down there are four nodes, and three voters are enough");
     let filling = Seated { voters: seated(&[1, 2]), ..group.clone() };
     assert_eq!(plan(&filling, &[], &[]), None, "3 does not vote yet");
     assert_eq!(plan(&filling, &[3], &[3]), Some(vec![1, 2, 4]), "3 never will");

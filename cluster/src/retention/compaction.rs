@@ -1,8 +1,8 @@
-//! Compaction: of each key the newest event stays, and the older ones go one by one.
+//! Log compaction: keeps the newest event of each key, and deletes the older ones.
 //!
-//! What stays follows from the events that a partition has had before an offset, and from nothing else. So it does not matter when a
-//! replica comes to it, nor in how many steps: all end with the same events. The last event before that offset always stays, so that whoever
-//! reads on from somewhere before a partition's end finds one.
+//! The result depends only on the partition's events below a boundary offset. Replicas therefore end with the same
+//! events, whenever and in however many steps they compact. The last event below the boundary is always kept, so that a
+//! reader who starts before the partition's end always finds an event.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,30 +16,32 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{SEGMENTS_PER_LIMIT, Segment, is_older};
 use crate::ids::{Millis, Offset};
 
-/// How long tombstones outlive what they take away where their topic does not say it, in milliseconds.
+/// The default time for which tombstones outlive the events that they supersede, in milliseconds.
 pub const TOMBSTONES_MS_DEFAULT: u64 = 24 * 3_600_000;
 
-/// Keys that are looked at in one step: about 20 MiB.
+/// Maximum number of keys in one step, which take about 20 MiB.
 const KEYS_MAX: usize = 500_000;
 
-/// While there is less to compact than there is compacted, it waits for more, but no longer than this, in milliseconds.
+/// How long compaction is postponed at most while the new data is smaller than the compacted data, in milliseconds.
 const WAIT_MS_MAX: u64 = 24 * 3_600_000;
 /// The last segment is never compacted, so a partition begins a new one after this time, in milliseconds.
 const SEGMENT_MS: u64 = 60_000;
 
-/// Whether an event says that its key is gone.
+/// Whether an event marks its key as deleted.
 pub fn is_tombstone(event: &Event) -> bool {
     !event.key.is_empty() && event.data.is_empty() && event.r#type == TOMBSTONE
 }
 
-/// After how many milliseconds a compacted partition begins a new segment, if its events do not go by age.
+/// Returns the time after which a compacted partition starts a new segment, in milliseconds. `None` if it is not
+/// compacted, or has an age limit.
 pub(super) fn segment_ms(retention: &Retention) -> Option<u64> {
     let segment_ms = SEGMENT_MS.max(retention.compact_after_ms() / SEGMENTS_PER_LIMIT);
     (retention.compacted() && retention.age_ms() == 0).then_some(segment_ms)
 }
 
-/// Small segments side by side become one of so many bytes, if compaction is all that lets events go. Where they also go by size it
-/// stays an eighth of that, and by age none do: a segment goes with its last event.
+/// Returns the size up to which adjacent small segments may be merged. It is unlimited if only compaction deletes
+/// events, and an eighth of a size limit. With an age limit it is 0, because a segment is kept until its last event
+/// expires.
 pub fn join_bytes(retention: &Retention) -> u64 {
     match (retention.age_ms(), retention.partition_bytes()) {
         (0, 0) => u64::MAX,
@@ -48,18 +50,19 @@ pub fn join_bytes(retention: &Retention) -> u64 {
     }
 }
 
-/// Whether compaction may take an event that was stored at `stored`.
-pub fn may_take(retention: &Retention, now: Millis, stored: Millis) -> bool {
+/// Whether an event that was stored at `stored` is old enough to be compacted.
+pub fn may_take/*=>may_compact*/(retention: &Retention, now: Millis, stored: Millis) -> bool {
     retention.compacted() && is_older(retention.compact_after_ms(), now, stored)
 }
 
-/// Whether tombstones may go at log time `now`, if what they take away has gone at `since`.
-pub fn tombstones_may_go(retention: &Retention, now: Millis, since: Millis) -> bool {
+/// Whether tombstones may be deleted at log time `now`, if the events that they supersede were deleted at `since`.
+pub fn tombstones_may_go/*=>tombstones_expired*/(retention: &Retention, now: Millis, since: Millis) -> bool {
     let stay = Some(retention.tombstones_ms()).filter(|ms| *ms > 0).unwrap_or(TOMBSTONES_MS_DEFAULT);
     is_older(stay, now, since)
 }
 
-/// Up to which offset a partition is to be compacted now. `None`: what is not compacted yet, from `compacted` on, is not worth it.
+/// Returns the offset up to which a partition should be compacted now, or `None` if the data from `compacted` on is not
+/// worth it yet.
 pub fn due(retention: &Retention, now: Millis, compacted: Offset, segments: &[Segment]) -> Option<Offset> {
     let (_, closed) = segments.split_last()?;
     let (done, rest) = closed.split_at(closed.partition_point(|segment| segment.end <= compacted));
@@ -100,26 +103,27 @@ impl Keyed {
     }
 }
 
-/// The newest event of each key in a part of a partition, and with it what stays of all that lies before the end of that part.
+/// The newest offset of each key in a range of a partition. It determines which events below the end of that range are
+/// kept.
 #[derive(Clone, Debug)]
-pub struct Newest {
-    /// By the hash of the key: so what is kept does not depend on how long keys are.
+pub struct Newest/*=>NewestOffsets*/ {
+    /// Keyed by the key's hash, so that memory use does not depend on key length.
     offsets: BTreeMap<u128, u64>,
     end: Offset,
     tombstones_below: Offset,
 }
 
 impl Newest {
-    /// Nothing yet. Tombstones before `tombstones_below` go.
+    /// Creates an empty range. Tombstones below `tombstones_below` are deleted.
     pub fn new(tombstones_below: Offset) -> Newest {
         Newest { offsets: BTreeMap::new(), end: Offset(0), tombstones_below }
     }
 
-    /// Takes in the next batch of the part. False once it has so many keys that it is to end here.
+    /// Adds the range's next batch. Returns false once the key limit is reached and the range must end.
     ///
     /// # Errors
     /// Its records cannot be decompressed.
-    pub fn note(&mut self, batch: &Batch) -> Result<bool, BatchError> {
+    pub fn note/*=>add*/(&mut self, batch: &Batch) -> Result<bool, BatchError> {
         for ((_, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
             if let Some(event) = Keyed::read(record) {
                 self.offsets.insert(event.hash(), offset);
@@ -129,24 +133,24 @@ impl Newest {
         Ok(self.offsets.len() < KEYS_MAX)
     }
 
-    /// The offset after the last event of the part.
+    /// The offset after the last event of the range.
     pub fn end(&self) -> Offset {
         self.end
     }
 
-    /// Which events of a batch stay: their places in it, run by run. All that come after the part do.
+    /// Returns the index ranges of the events of a batch that are kept. All events after this range are kept.
     ///
     /// # Errors
     /// Its records cannot be decompressed.
-    pub fn stay(&self, batch: &Batch) -> Result<Vec<Range<u32>>, BatchError> {
+    pub fn stay/*=>retained*/(&self, batch: &Batch) -> Result<Vec<Range<u32>>, BatchError> {
         let mut runs: Vec<Range<u32>> = Vec::new();
-        for ((place, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
+        for ((index, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
             if !self.stays(offset, record) {
                 continue;
             }
             match runs.last_mut() {
-                Some(run) if run.end == place => run.end += 1,
-                _ => runs.push(place..place + 1),
+                Some(run) if run.end == index => run.end += 1,
+                _ => runs.push(index..index + 1),
             }
         }
         Ok(runs)

@@ -1,8 +1,9 @@
-//! Which events a partition lets go, and where its segments end for that.
+//! Retention: which events a partition deletes, and where its segments end.
 //!
-//! An event goes once its topic's age, its size or the acks of all groups let it: whichever is first. Only whole segments go, the
-//! oldest first, so what is left has no holes. The owner decides with [`start`], and all replicas do what its command says.
-//! Topics may have older events of a key go beside that: see [`compaction`].
+//! An event can be deleted once its topic's age limit, its size limit, or the acks of all groups allow it, whichever
+//! comes first. Only whole segments are deleted, oldest first, so retention leaves no gaps. The leader decides with
+//! [`start`], and all replicas apply its command. A topic can also delete superseded events of a key: see
+//! [`compaction`].
 
 pub mod compaction;
 
@@ -10,52 +11,52 @@ use weft_proto::v1::Retention;
 
 use crate::ids::{Millis, Offset};
 
-/// The shortest time after which events may go, in milliseconds.
+/// The shortest age limit, in milliseconds.
 pub const AGE_MS_MIN: u64 = 1_000;
-/// The longest: ten years, in milliseconds.
+/// The longest age limit: ten years, in milliseconds.
 pub const AGE_MS_MAX: u64 = 10 * 365 * 24 * 3_600_000;
-/// The least that a partition may be limited to: 64 KiB.
+/// The smallest size limit of a partition: 64 KiB.
 pub const PARTITION_BYTES_MIN: u64 = 64 << 10;
 
-/// A limit is reached in so many segments: what is held exceeds an age by an eighth at most, and falls short of a size by as much.
-/// Replicas of two versions must agree on it.
+/// A limit is divided into this many segments, so the retained data exceeds an age limit, or falls short of a size
+/// limit, by about an eighth at most. Replicas of all versions must agree on this value.
 const SEGMENTS_PER_LIMIT: u64 = 8;
 
-/// A segment, as its owner has it.
+/// A segment as the leader stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// The offset after its last event.
     pub end: Offset,
     /// Its stored bytes.
     pub bytes: u64,
-    /// Log time of its last event. `None`: nobody has looked, and its age lets nothing go.
+    /// The log time of its last event. `None` if that has not been read, in which case age does not delete it.
     pub newest: Option<Millis>,
 }
 
-/// What a partition holds, and who needs it.
+/// A partition's segments, and the offsets that are still needed.
 #[derive(Clone, Debug, Default)]
-pub struct Held {
+pub struct Held/*=>RetentionInput*/ {
     /// The first offset.
     pub start: Offset,
     /// All segments, in order.
     pub segments: Vec<Segment>,
-    /// All groups have handled what is before. `None`: there is no group.
+    /// The offset below which all groups have finished, or `None` if there is no group.
     pub acked_below: Option<Offset>,
-    /// The first event that is still to be published elsewhere: it stays, and all after it.
+    /// The first event that the outbox must still publish. It is kept, along with all later ones.
     pub needed: Option<Offset>,
 }
 
-/// Where a partition may begin at log time `now`: at the end of a segment that it holds, or where it begins already.
+/// Returns a partition's new start offset at log time `now`: the end of one of its segments, or its current start.
 pub fn start(retention: &Retention, now: Millis, held: &Held) -> Offset {
     let mut left: u64 = held.segments.iter().map(|segment| segment.bytes).sum();
     let mut start = held.start;
-    for (place, segment) in held.segments.iter().enumerate() {
-        let is_last = place + 1 == held.segments.len();
-        let goes = segment.newest.is_some_and(|newest| is_old(retention, now, newest))
-            // The newest events stay, however large they are.
+    for (index, segment) in held.segments.iter().enumerate() {
+        let is_last = index + 1 == held.segments.len();
+        let is_deletable = segment.newest.is_some_and(|newest| is_old(retention, now, newest))
+            // The size limit never deletes the last segment, however large it is.
             || (retention.partition_bytes() > 0 && left > retention.partition_bytes() && !is_last)
             || (retention.acked() && held.acked_below.is_some_and(|below| segment.end <= below));
-        if !goes || held.needed.is_some_and(|needed| needed < segment.end) {
+        if !is_deletable || held.needed.is_some_and(|needed| needed < segment.end) {
             break;
         }
         start = start.max(segment.end);
@@ -64,7 +65,7 @@ pub fn start(retention: &Retention, now: Millis, held: &Held) -> Offset {
     start
 }
 
-/// Whether an event that was stored at `stored` is so old that it may go.
+/// Whether an event that was stored at `stored` has reached the age limit.
 pub fn is_old(retention: &Retention, now: Millis, stored: Millis) -> bool {
     retention.age_ms() > 0 && is_older(retention.age_ms(), now, stored)
 }
@@ -73,17 +74,19 @@ fn is_older(age_ms: u64, now: Millis, stored: Millis) -> bool {
     stored.0.saturating_add(i64::try_from(age_ms).unwrap_or(i64::MAX)) <= now.0
 }
 
-/// How far a partition's last segment is filled. Part of the replicated state: so segments end at the same offsets everywhere.
+/// The fill level of a partition's last segment. It is replicated, so that segments end at the same offsets on all
+/// replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Filling {
+pub struct Filling/*=>SegmentFill*/ {
     /// Log time of its first batch.
     pub since: Millis,
-    /// Bytes in it. 0: the next batch begins a segment.
+    /// Its size in bytes. With 0, the next batch starts a segment.
     pub bytes: u64,
 }
 
 impl Filling {
-    /// Takes a batch of so many bytes in. Returns whether it begins a segment, beside those that begin for their size anywhere.
+    /// Adds a batch of `bytes`, and returns whether it must start a new segment. Storage also starts one at its own
+    /// size limit.
     pub fn add(&mut self, retention: &Retention, now: Millis, bytes: u64) -> bool {
         let compacted = compaction::segment_ms(retention);
         if retention.age_ms() == 0 && retention.partition_bytes() == 0 && compacted.is_none() {
@@ -103,7 +106,7 @@ impl Filling {
     }
 }
 
-/// A topic's retention with those limits of `change` that are there in place of its own. `None`: all events stay.
+/// Returns `retention`, overridden by the values that `change` specifies. `None` means that all events are kept.
 pub fn changed(retention: Option<Retention>, change: Option<Retention>) -> Option<Retention> {
     let old = retention.unwrap_or_default();
     let new = change.unwrap_or_default();
@@ -121,7 +124,7 @@ pub fn changed(retention: Option<Retention>, change: Option<Retention>) -> Optio
 /// Checks a topic's retention.
 ///
 /// # Errors
-/// One sentence that says what is wrong and what would be right.
+/// A sentence that names the invalid field and its allowed range.
 pub fn check(retention: &Retention) -> Result<(), String> {
     let age = retention.age_ms();
     let bytes = retention.partition_bytes();

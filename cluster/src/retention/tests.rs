@@ -1,4 +1,4 @@
-//! Tables of what goes, and any partition against a plain rule.
+//! Table tests of retention, and random partitions checked against a simple rule.
 
 use proptest::prelude::*;
 
@@ -29,7 +29,7 @@ fn held(newest: &[i64]) -> Held {
 }
 
 #[test]
-fn what_each_limit_lets_go() {
+fn each_limit_deletes_the_expected_segments() {
     let three = held(&[1_000, 2_000, 3_000]);
     let acked = |below: Option<u64>| Held { acked_below: below.map(Offset), ..three.clone() };
     let unseen = {
@@ -42,7 +42,7 @@ fn what_each_limit_lets_go() {
         ("a moment too early", by_age(5_000), 5_999, three.clone(), 10),
         ("old enough", by_age(5_000), 6_000, three.clone(), 20),
         ("the last goes, too", by_age(5_000), 8_000, three.clone(), 40),
-        ("nobody has looked how old", by_age(5_000), 8_000, unseen, 10),
+        ("the age is unknown", by_age(5_000), 8_000, unseen, 10),
         ("it all fits", by_size(300), 0, three.clone(), 10),
         ("one byte too much", by_size(299), 0, three.clone(), 20),
         ("the last stays, however large", by_size(1), 0, three.clone(), 30),
@@ -52,11 +52,11 @@ fn what_each_limit_lets_go() {
         ("whichever is first: acks", both, 0, acked(Some(20)), 20),
         ("whichever is first: age", both, 7_000, acked(Some(20)), 30),
         ("one is needed elsewhere", by_age(1), 9_000, Held { needed: Some(Offset(25)), ..three.clone() }, 20),
-        ("what is needed comes later", by_size(1), 0, Held { needed: Some(Offset(30)), ..three.clone() }, 30),
+        ("the needed event is in a later segment", by_size(1), 0, Held { needed: Some(Offset(30)), ..three.clone() }, 30),
         ("nothing is held", by_age(1), 9_000, Held { start: Offset(7), ..Held::default() }, 7),
     ];
-    for (what, retention, now, held, expected) in table {
-        assert_eq!(start(&retention, Millis(now), &held), Offset(expected), "{what}");
+    for (case, retention, now, held, expected) in table {
+        assert_eq!(start(&retention, Millis(now), &held), Offset(expected), "{case}");
     }
 }
 
@@ -78,7 +78,7 @@ fn segments_end_at_an_eighth_of_each_limit() {
 }
 
 #[test]
-fn a_change_leaves_what_it_does_not_name() {
+fn a_change_keeps_unspecified_limits() {
     let all = Retention {
         age_ms: Some(5_000),
         partition_bytes: Some(1 << 20),
@@ -146,9 +146,9 @@ fn any_retention() -> impl Strategy<Value = Retention> {
 }
 
 proptest! {
-    /// Each segment that goes is allowed to by some limit, the next one is not, and deciding again changes nothing.
+    /// Some limit allows each deleted segment, none allows the next one, and deciding again changes nothing.
     #[test]
-    fn what_goes_may_and_what_stays_must(retention in any_retention(), held in any_held(), now in 0..600i64) {
+    fn deletes_exactly_the_segments_that_a_limit_allows(retention in any_retention(), held in any_held(), now in 0..600i64) {
         let begins = start(&retention, Millis(now), &held);
         prop_assert!(begins == held.start || held.segments.iter().any(|segment| segment.end == begins));
         let (gone, left): (Vec<Segment>, Vec<Segment>) =

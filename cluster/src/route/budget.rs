@@ -1,11 +1,11 @@
-//! How many calls may be made again: a share of all calls, so that retries cannot multiply an overload.
+//! The retry budget: limits retries to a share of all calls, so that they cannot multiply an overload.
 
 /// Thousandths of a retry.
 const UNIT: u64 = 1_000;
-/// Saved up at most: this many seconds of `per_second_min`, and at least one retry.
+/// The budget saves up at most this many seconds of `per_second_min`, or the retries for 100 calls if that is more.
 const SAVED_SECONDS: u64 = 10;
 
-/// The retries left to a service.
+/// A service's remaining retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
     percent: u64,
@@ -16,7 +16,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// `percent` of the calls may be retries, and `per_second_min` in any case. It begins full.
+    /// Creates a full budget that allows retries for `percent` of the calls, plus `per_second_min`.
     pub fn new(percent: u32, per_second_min: u32, now_ms: u64) -> Budget {
         let percent = u64::from(percent);
         let per_second_min = u64::from(per_second_min);
@@ -25,7 +25,7 @@ impl Budget {
         budget
     }
 
-    /// Takes one retry, if one is left. `calls`: all calls of the service so far, retries left out.
+    /// Takes one retry, if one is left. `calls` is the service's total number of calls, excluding retries.
     pub fn take(&mut self, now_ms: u64, calls: u64) -> bool {
         let new_calls = calls.saturating_sub(self.calls);
         let millis = now_ms.saturating_sub(self.at_ms);

@@ -1,13 +1,13 @@
-//! Which HTTP service a request is for: by its host, then by the longest prefix of its path.
+//! Routes an HTTP request to its service, by host and then by the longest path prefix.
 
 use crate::registry::limits::SERVICE_CHARS_MAX;
 use crate::registry::{Service, State, names};
 
-/// What a route begins with, before its host.
+/// The prefix of every route, before its host.
 const NO_HOST: &str = "http://";
 
-/// The service that takes a request to `host` (with or without a port) and `path`. Routes of that host come before those of any,
-/// and of these the longest whose segments the path begins with. An empty namespace stands for "default".
+/// Returns the service for a request to `host` (with or without a port) and `path`. Routes of that host take precedence
+/// over those of any host, and the longest prefix of whole segments wins. An empty namespace stands for "default".
 pub fn http_service<'a>(registry: &'a State, namespace: &str, host: &str, path: &str) -> Option<&'a Service> {
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,

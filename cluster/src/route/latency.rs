@@ -1,14 +1,13 @@
 //! The moving averages by which instances are scored: latency and failure rate.
 
-/// The average halves each time so many microseconds have passed without a sample: an instance that was slow, however slow, is soon
-/// tried again.
+/// The average halves for each such period without a sample, so that even a very slow instance is soon tried again.
 const FADE_US: u64 = 10_000_000;
 /// After so many microseconds without a sample, a new one replaces the average.
 const STALE_US: u64 = 1_000_000;
-/// The least share of a new sample is one of so many.
+/// A new sample has a weight of at least one in this many.
 const SAMPLES: u64 = 16;
 
-/// A moving average of latency. 0: nothing is known.
+/// A moving average of latency. 0 means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
     /// Microseconds, as of `at_us`.
@@ -23,15 +22,15 @@ impl Latency {
         let age = now_us.saturating_sub(self.at_us);
         let halvings = u32::try_from(age / FADE_US).unwrap_or(u32::MAX);
         let halved = self.average_us.checked_shr(halvings).unwrap_or(0);
-        // A straight line from one halving to the next.
+        // Interpolate linearly between halvings.
         halved - (u128::from(halved) * u128::from(age % FADE_US) / u128::from(2 * FADE_US)) as u64
     }
 
-    /// With a new sample. The longer nothing was heard, the more the sample counts.
+    /// Returns the average after a new sample. The longer since the last one, the more weight it gets.
     #[must_use]
     pub fn with(self, now_us: u64, sample_us: u64) -> Latency {
         let age = now_us.saturating_sub(self.at_us).min(STALE_US);
-        // From a sixteenth, when samples come thick and fast, to all, after a long silence.
+        // The weight ranges from a sixteenth for frequent samples to all of it after a long pause.
         let share = age.max(STALE_US / SAMPLES);
         let old = u128::from(self.average_us);
         let new = u128::from(sample_us.max(1));

@@ -1,6 +1,6 @@
 //! Routing: which instance a call goes to, whether a failed call may be retried, and which broker a Kafka client uses.
 //!
-//! Pure functions of the view, of what was counted, of the time and of a random number.
+//! Everything here is a function of the cluster view, the counters, the time and a random number.
 
 mod balance;
 mod breaker;
@@ -66,19 +66,20 @@ pub fn service<'a>(view: &'a ClusterView, namespace: &str, grpc_service: &str) -
     })
 }
 
-/// The instances that new calls may go to: healthy, and their home node answers. In the order of their addresses.
+/// Returns the instances that can take new calls, in address order: those that are healthy and whose home node is
+/// usable.
 pub fn callable<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
     view.registry.instances_of(service).filter(|instance| instance.healthy && view.usable(NodeId(instance.home)))
 }
 
-/// Which of these instances calls with a key go to, where they are balanced by keys and it has room for them. `key`: its hash.
+/// Returns the instance that keyed balancing chooses for a key's hash, unless that instance is overloaded.
 pub fn of_key(instances: &[&Arc<InstanceRecord>], key: u64) -> Option<InstanceId> {
     let score = |it: &InstanceRecord| balance::keyed_score(key, it.weight, key_hash(it.address.as_bytes()));
     let scored = instances.iter().map(|instance| (InstanceId(instance.id), score(instance)));
     scored.max_by(|first, second| first.1.total_cmp(&second.1)).map(|(id, _)| id)
 }
 
-/// `NO_INSTANCE`, with the reason why none may be called.
+/// Returns `NO_INSTANCE`, with the reason why no instance can be called.
 pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
     let record = service.record();
     let reason = view.registry.instances_of(service).map(|instance| match instance.healthy {
@@ -91,17 +92,17 @@ pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
     error(ErrorCode::NoInstance, message)
 }
 
-/// Whether a service that has no instance to call, or is not known, may have one soon: an instance passes its checks, but
-/// its home node does not answer (yet, or any more: then it will have another); or this node does not know yet who leads
-/// the registry, and its copy may be old.
+/// Whether a service that is unknown or has no callable instance may have one soon. Either a healthy instance is
+/// waiting for its home node to respond or be replaced, or this node knows no registry leader and its copy may be
+/// outdated.
 pub fn is_settling(view: &ClusterView, namespace: &str, grpc_service: &str) -> bool {
     let service = view.registry.service_of_grpc(namespace, grpc_service);
     let healthy = service.is_some_and(|service| view.registry.instances_of(service).any(|instance| instance.healthy));
     healthy || view.registry_leader.is_none()
 }
 
-/// The gRPC service and the method in a path: "/shop.Cart/Get" is ("shop.Cart", "Get"). Services of other protocols have a
-/// colon in their names: they are not called so.
+/// Splits a gRPC path: "/shop.Cart/Get" is ("shop.Cart", "Get"). Rejects names with a colon, which belong to other
+/// protocols.
 pub fn method_of(path: &str) -> Option<(&str, &str)> {
     let (service, method) = path.strip_prefix('/')?.rsplit_once('/')?;
     (!service.is_empty() && !method.is_empty() && !service.contains(['/', ':'])).then_some((service, method))

@@ -29,7 +29,7 @@ pub enum NoKeyOwner {
     NotOwned,
     /// The service has no healthy instance.
     NoInstance,
-    /// An owner is expected soon. The text says what the call waits for.
+    /// An owner is expected soon. The text names the condition that the call waits for.
     Pending(&'static str),
 }
 

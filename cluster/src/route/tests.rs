@@ -1,4 +1,4 @@
-//! How calls spread over instances, and which are made again.
+//! Tests of load balancing and retries.
 
 use proptest::prelude::*;
 use weft_proto::v1::{Balance, RetryPolicy};
@@ -43,7 +43,7 @@ fn each_way_of_balancing_gives_its_shares() {
         (Balance::Weighted, &[FRESH, heavy, closed], &[0.25, 0.75, 0.0]),
         (Balance::Weighted, &[closed, closed], &[0.5, 0.5]),
         (Balance::LeastRequest, &[FRESH, FRESH, FRESH], &[0.33, 0.33, 0.33]),
-        // The dearer one of two is never taken; of three it is in two of three pairs.
+        // The more expensive of two is never chosen. Of three, each is in two of the three pairs.
         (Balance::LeastRequest, &[quick, slow], &[1.0, 0.0]),
         (Balance::LeastRequest, &[quick, busy], &[1.0, 0.0]),
         (Balance::LeastRequest, &[busy, slow], &[1.0, 0.0]),
@@ -52,7 +52,7 @@ fn each_way_of_balancing_gives_its_shares() {
         // A failing instance never wins a comparison, but can lose one.
         (Balance::LeastRequest, &[busy, failing, busy], &[0.33, 0.33, 0.33]),
         (Balance::LeastRequest, &[quick, Candidate { failing: true, ..slow }], &[1.0, 0.0]),
-        // Nothing is known of one: only calls in flight count.
+        // If one latency is unknown, only the calls in flight count.
         (Balance::Unspecified, &[FRESH, busy], &[1.0, 0.0]),
         (Balance::Unspecified, &[closed, closed], &[0.5, 0.5]),
     ];
@@ -67,7 +67,7 @@ fn each_way_of_balancing_gives_its_shares() {
 }
 
 #[test]
-fn least_request_spreads_calls_that_come_one_after_another() {
+fn least_request_spreads_sequential_calls() {
     let latencies = [1_000, 1_300, 9_000].map(|latency_us| Candidate { latency_us, ..FRESH });
     let mut seed = 5;
     let mut calls = [0; 3];
@@ -97,7 +97,7 @@ fn an_instance_that_was_slow_once_regains_its_share() {
 
 #[test]
 fn least_request_gives_by_weight_when_all_else_is_equal() {
-    // Each call stays: the one with twice the weight gets twice the calls.
+    // No call ends, so the instance with twice the weight gets twice the calls.
     let mut candidates = [FRESH, Candidate { weight: 200, ..FRESH }];
     let mut seed = 3;
     for turn in 0..300 {
@@ -125,7 +125,7 @@ fn a_key_stays_where_it_is_when_others_come_and_go() {
         let mut instances: Vec<Candidate> = (0..count).map(instance).collect();
         let before = places(&instances);
         instances.reverse();
-        assert_eq!(before, places(&instances), "their order says nothing");
+        assert_eq!(before, places(&instances), "their order does not matter");
         let gone = instances.remove(count as usize / 2).hash;
         let moved = |from: &[u64], to: &[u64]| from.iter().zip(to).filter(|(from, to)| from != to).count();
         let after = places(&instances);
@@ -136,7 +136,7 @@ fn a_key_stays_where_it_is_when_others_come_and_go() {
 }
 
 #[test]
-fn keys_spread_by_weight_and_pass_by_what_is_closed_or_busy() {
+fn keys_spread_by_weight_and_avoid_closed_or_busy_instances() {
     let mut instances = [1, 2, 3].map(|weight| Candidate { weight, hash: key_hash(&[weight as u8]), ..FRESH });
     let at = |instances: &[Candidate], place: usize| {
         places(instances).iter().filter(|it| **it == instances[place].hash).count() as f64 / 20_000.0
@@ -191,7 +191,7 @@ fn the_budget_is_a_share_of_calls_and_a_trickle() {
 }
 
 #[test]
-fn only_what_did_not_run_or_may_run_twice_is_retried() {
+fn only_unsent_or_idempotent_calls_are_retried() {
     let failed = |attempts, not_sent, idempotent, replayable, answered| Failed {
         attempts,
         not_sent,

@@ -199,7 +199,7 @@ impl SubsetTable {
     }
 }
 
-/// Returns the included target at a position, with each one taking room in proportion to its percentage.
+/// Returns the included target at a position. Each target covers a range in proportion to its percentage.
 fn by_percent<'a>(
     split: &'a [SplitTarget],
     position: u64,

@@ -1,7 +1,7 @@
-//! When a schedule fires: its ticks, and what becomes of those that were missed.
+//! Computes when a schedule fires, and which missed ticks are caught up.
 //!
-//! Only the owner of the schedule's partition asks. What it finds goes into the shard's log as a tick with a number and a time,
-//! so replicas with other time-zone data agree all the same.
+//! Only the leader of the schedule's partition evaluates this. It writes each tick to the shard's log with a number and
+//! a time, so replicas agree even if their time zone data differs.
 
 mod when;
 
@@ -12,24 +12,24 @@ pub use when::{When, WhenError};
 
 use crate::ids::Millis;
 
-/// A tick that could not be published for so long was missed: `CatchUp` decides. Longer than any failover.
+/// A tick that is this late counts as missed, and `CatchUp` applies. Longer than any failover.
 pub const MISSED_AFTER_MS: i64 = 10_000;
-/// Missed ticks that are caught up with at most.
+/// The largest `catch_up_max` of a schedule.
 pub const CATCH_UP_MAX: u32 = 1_000;
-/// The same, of a schedule that names no number.
+/// The default `catch_up_max`.
 pub const CATCH_UP_DEFAULT: u32 = 100;
 
-/// What a schedule does about ticks that were missed.
+/// A schedule's policy for missed ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missed {
-    /// Publishes the newest of them, at most so many, oldest first.
+    /// Publish at most this many of the newest missed ticks, oldest first.
     Newest(u32),
-    /// Leaves them out.
+    /// Skip them.
     Skip,
 }
 
 impl Missed {
-    /// As a schedule has it; what is absent is the default.
+    /// Returns a schedule's policy, with defaults applied.
     pub fn of(schedule: &Schedule) -> Missed {
         match (schedule.catch_up(), schedule.catch_up_max) {
             (CatchUp::None, _) => Missed::Skip,
@@ -40,8 +40,8 @@ impl Missed {
     }
 }
 
-/// The time of the next tick: later than `after`, the last one. It is to be published at once if that is not after `now`.
-/// `None`: there is none any more.
+/// Returns the time of the first tick to publish after the one at `after`, or `None` if there is none. It is due if
+/// that time is not after `now`.
 pub fn next(when: &When, missed: Missed, after: Millis, now: Millis) -> Option<Millis> {
     let next = when.after(after)?;
     let late = Millis(now.0.saturating_sub(MISSED_AFTER_MS));
@@ -59,45 +59,47 @@ pub fn next(when: &When, missed: Missed, after: Millis, now: Millis) -> Option<M
     Some(first)
 }
 
-/// A schedule as its owner goes by it.
+/// A parsed schedule, as its leader runs it.
 #[derive(Clone, Debug)]
 pub struct Plan {
     when: When,
     missed: Missed,
-    /// What was due before does not count.
+    /// Ticks before this time are ignored.
     since: Millis,
     paused: bool,
 }
 
 impl Plan {
-    /// Reads what the registry holds.
+    /// Parses a schedule's registry record.
     ///
     /// # Errors
-    /// This version does not understand its times; they were checked by the one that made it.
+    /// This version cannot parse the times, which the version that created the schedule accepted.
     pub fn of(record: &ScheduleRecord) -> Result<Plan, WhenError> {
         let schedule = record.schedule.clone().unwrap_or_default();
         let created = Millis(schedule.created_ms);
         let when = When::of(schedule.when.as_ref(), created)?;
-        // A time for once counts even if it was over when the schedule was made, but not if it was slept through in a pause.
+        // A one-time schedule fires even if its time had passed when it was created, but not if it passed during a
+        // pause.
         let slept = record.since_ms != schedule.created_ms;
         let since = if matches!(when, When::At(_)) && !slept { Millis(0) } else { Millis(record.since_ms) };
         Ok(Plan { when, missed: Missed::of(&schedule), since, paused: schedule.paused })
     }
 
-    /// The time of the tick after the one at `last` (0: none yet); it is due if that is not after `now`. `None`: there is none.
+    /// Returns the time of the tick after the one at `last` (0 if there was none), or `None` if there is none. It is
+    /// due if that time is not after `now`.
     pub fn next(&self, last: Millis, now: Millis) -> Option<Millis> {
         if self.paused { None } else { next(&self.when, self.missed, last.max(self.since), now) }
     }
 }
 
-/// The header with a schedule's name, in what it publishes.
+/// The header with the schedule's name, on each event that it publishes.
 pub const SCHEDULE: &str = "weft-schedule";
 /// The header with the number of the tick.
 pub const TICK: &str = "weft-tick";
 /// The header with the time that the tick is for, in milliseconds since 1970.
 pub const TICK_MS: &str = "weft-tick-ms";
 
-/// What a tick publishes.
+/// Builds the event that a tick publishes.
 pub fn event(schedule: &Schedule, number: u64, at: Millis) -> Event {
     let mut event = schedule.event.clone().unwrap_or_default();
     if event.id.is_empty() {

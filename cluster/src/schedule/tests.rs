@@ -33,10 +33,10 @@ fn ticks(expression: &str, zone: &str, from: &str, count: usize) -> Vec<String> 
 fn cron_goes_by_the_clock_on_the_wall() {
     let daily = ticks("30 9 * * *", "Europe/Zurich", "2026-03-27T12:00:00Z", 3);
     assert_eq!(daily, ["2026-03-28T08:30:00Z", "2026-03-29T07:30:00Z", "2026-03-30T07:30:00Z"], "an hour earlier");
-    // 02:30 is left out on the 29th: it is made up for at 03:00.
+    // 02:30 does not exist on the 29th, so the schedule fires at 03:00.
     let gap = ticks("30 2 * * *", "Europe/Zurich", "2026-03-28T12:00:00Z", 2);
     assert_eq!(gap, ["2026-03-29T01:00:00Z", "2026-03-30T00:30:00Z"]);
-    // And comes twice on October 25th.
+    // 02:30 occurs twice on October 25th.
     let twice = ticks("30 2 * * *", "Europe/Zurich", "2026-10-24T12:00:00Z", 2);
     assert_eq!(twice, ["2026-10-25T00:30:00Z", "2026-10-26T01:30:00Z"]);
     assert_eq!(ticks("0 0 1 1 *", "", "2026-10-24T12:00:00Z", 1), ["2027-01-01T00:00:00Z"]);
@@ -98,25 +98,25 @@ fn both_search_directions_agree_at_clock_changes() {
 }
 
 #[test]
-fn what_is_no_schedule_is_refused_with_its_place() {
+fn rejects_invalid_schedules_and_names_the_field() {
     let now = Millis(utc("2026-01-01T00:00:00Z"));
-    let said = |when: Result<When, WhenError>| {
+    let message = |when: Result<When, WhenError>| {
         when.and_then(|when| when.check(now, 10_000)).map_err(|error| error.to_string()).unwrap_err()
     };
-    assert!(said(cron("0 0 30 2 *", "")).contains("never fires"));
-    assert!(said(cron("* * * * * *", "")).contains("every 1000 ms; use at least 10000 ms"));
-    assert!(said(cron("61 * * * *", "")).starts_with("cron.expression \"61 * * * *\" is invalid: "));
-    assert!(said(cron("noon", "")).contains("fields"));
-    assert!(said(cron("0 0 * * *", "Mars/Olympus")).starts_with("cron.time_zone \"Mars/Olympus\" is unknown"));
-    assert!(said(When::of(None, now)).contains("no time"));
-    assert!(said(When::of(Some(&schedule::When::EveryMs(0)), now)).contains("every_ms"));
-    assert!(said(When::of(Some(&schedule::When::EveryMs(500)), now)).contains("at least 10000 ms"));
-    assert!(said(When::of(Some(&schedule::When::EveryMs(u64::MAX)), now)).contains("every_ms"));
-    assert!(said(When::of(Some(&schedule::When::AtMs(-1)), now)).contains("at_ms"));
+    assert!(message(cron("0 0 30 2 *", "")).contains("never fires"));
+    assert!(message(cron("* * * * * *", "")).contains("every 1000 ms; use at least 10000 ms"));
+    assert!(message(cron("61 * * * *", "")).starts_with("cron.expression \"61 * * * *\" is invalid: "));
+    assert!(message(cron("noon", "")).contains("fields"));
+    assert!(message(cron("0 0 * * *", "Mars/Olympus")).starts_with("cron.time_zone \"Mars/Olympus\" is unknown"));
+    assert!(message(When::of(None, now)).contains("no time"));
+    assert!(message(When::of(Some(&schedule::When::EveryMs(0)), now)).contains("every_ms"));
+    assert!(message(When::of(Some(&schedule::When::EveryMs(500)), now)).contains("at least 10000 ms"));
+    assert!(message(When::of(Some(&schedule::When::EveryMs(u64::MAX)), now)).contains("every_ms"));
+    assert!(message(When::of(Some(&schedule::When::AtMs(-1)), now)).contains("at_ms"));
     assert!(cron("*/5 * * * *", "America/New_York").unwrap().check(now, 10_000).is_ok());
 }
 
-/// The ticks that are published from `after` on, if all of them are looked at `now`.
+/// Returns the ticks after `after` that are published if the schedule is evaluated at `now`.
 fn published(when: &When, missed: Missed, after: i64, now: i64) -> Vec<i64> {
     let mut last = Millis(after);
     std::iter::from_fn(|| {
@@ -141,7 +141,7 @@ fn after_a_downtime_the_policy_decides() {
 }
 
 proptest! {
-    /// Against all ticks written out.
+    /// Compares with an explicit list of all ticks.
     #[test]
     fn ticks_are_those_of_the_list(
         every in 1..40i64, from in 0..50i64, after in 0..300i64, outage in 0..200i64, newest in 0..6u32,

@@ -1,4 +1,4 @@
-//! The times that a schedule names: cron with a time zone, intervals, one moment.
+//! The times of a schedule: a cron expression with a time zone, an interval, or a single moment.
 
 use croner::Cron;
 use croner::errors::CronError;
@@ -9,28 +9,28 @@ use weft_proto::v1::schedule;
 
 use crate::ids::Millis;
 
-/// Ticks that are looked at to see how near they are to each other.
-const TICKS_LOOKED_AT: usize = 100;
+/// The number of ticks that are sampled to find the shortest spacing.
+const TICKS_LOOKED_AT/*=>TICKS_SAMPLED*/: usize = 100;
 /// No schedule reaches further ahead: 100 years, in milliseconds.
 const AHEAD_MS_MAX: i64 = 100 * 366 * 24 * 3_600_000;
 
 /// The times of a schedule. All of them are whole milliseconds.
 #[derive(Clone, Debug)]
 pub enum When {
-    /// As a cron expression says, in a time zone.
+    /// A cron expression in a time zone.
     Cron(Box<Cron>, TimeZone),
-    /// `from`, and then every so many milliseconds, without end.
+    /// A fixed interval after `from`, without end.
     Every {
         /// More than 0.
         ms: i64,
-        /// Its time 0, at which it does not fire.
+        /// The start of the first interval. The schedule does not fire at this time.
         from: Millis,
     },
     /// Once.
     At(Millis),
 }
 
-/// Why a schedule's times are none.
+/// Why a schedule's times are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum WhenError {
@@ -49,10 +49,10 @@ pub enum WhenError {
 }
 
 impl When {
-    /// Reads a schedule's times. `created`: from where on an interval counts.
+    /// Parses a schedule's times. An interval counts from `created`.
     ///
     /// # Errors
-    /// What is wrong, and in which field.
+    /// The error names the problem and its field.
     pub fn of(when: Option<&schedule::When>, created: Millis) -> Result<When, WhenError> {
         match when.ok_or(WhenError::Nothing)? {
             schedule::When::Cron(cron) => {
@@ -77,7 +77,7 @@ impl When {
     /// Checks a schedule that is new at `now`: it fires, and not more often than every `min_ms`.
     ///
     /// # Errors
-    /// What is wrong, and in which field.
+    /// The error names the problem and its field.
     pub fn check(&self, now: Millis, min_ms: i64) -> Result<(), WhenError> {
         match self {
             When::Cron(cron, _) => {
@@ -151,7 +151,7 @@ fn zoned(time: Millis, zone: &TimeZone) -> Option<ZonedDateTime> {
     Some(Timestamp::from_second(time.0.div_euclid(1_000)).ok()?.to_zoned_datetime(zone.clone()))
 }
 
-/// A reason of the library's, as a part of a sentence.
-fn said(reason: &CronError) -> String {
+/// Formats the cron library's error as part of a sentence.
+fn said/*=>cron_reason*/(reason: &CronError) -> String {
     reason.to_string().trim_end_matches('.').to_owned()
 }

@@ -27,8 +27,8 @@ pub fn coordinator(view: &ClusterView) -> Option<NodeId> {
     // Links detect a partition seconds before gossip does.
     let reachable = view.registry_voters().filter(|voter| view.usable(*voter));
     let has_majority = reachable.count() * 2 > view.registry_voters().count();
-    // All nodes must choose the same voter. They all notice at once that a process has died, but only gossip can tell a silent
-    // node from one broken link.
+    // All nodes must choose the same voter. They all notice at once that a process has died, but only gossip can
+    // distinguish a silent node from one broken link.
     let live = view.registry_voters().filter(|voter| view.present(*voter) && !view.down(*voter));
     live.min().filter(|_| has_majority && is_coordinated(view))
 }

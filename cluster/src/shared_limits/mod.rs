@@ -28,7 +28,7 @@ use share::LimitShare;
 /// The time between two reports of a node whose clients use a limit.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The number of shares from which on a node adds no more for individual callers.
+/// The number of shares at which a node stops adding shares for individual callers.
 pub const CALLER_SHARES_MAX: usize = 10_000;
 
 /// Identifies a limit on all nodes. It is sent between nodes, so the hash must not change.

@@ -190,7 +190,7 @@ fn an_unused_limit_is_neither_reported_nor_kept() {
 }
 
 #[test]
-fn publishers_that_wait_get_equal_shares_whoever_began() {
+fn waiting_publishers_get_equal_shares_regardless_of_start_order() {
     let mut cluster = TestCluster::new(3, 90_000);
     let mut next_publish = [0, 3, 3].map(|delay| cluster.start + seconds(delay));
     let mut published = [0.0; NODES];

@@ -68,7 +68,7 @@ fn runs_the_calls_of_a_key_in_order_and_other_keys_in_parallel() {
     let mut home = Home::new();
     let admissions = [(1, 7), (2, 7), (3, 7), (4, 7), (5, 8)].map(|(call, key)| home.enter(call, key));
     assert_eq!(admissions, [RUNNING, Admission::Queued, Admission::Queued, Admission::Queued, RUNNING]);
-    assert_eq!(home.leave(2, 7, CallEnd::Finished), [], "a queued call that gives up frees nothing");
+    assert_eq!(home.leave(2, 7, CallEnd::Finished), [], "a queued call that is cancelled frees nothing");
     assert_eq!(home.leave(1, 7, CallEnd::Finished), [GateEffect::Start(CallId(3))]);
     assert_eq!(home.leave(3, 7, CallEnd::Finished), [GateEffect::Start(CallId(4))]);
     assert_eq!(home.leave(4, 7, CallEnd::Finished), []);
@@ -114,7 +114,7 @@ fn handoff_redirects_queued_calls_and_waits_for_running_ones() {
 }
 
 #[test]
-fn calls_of_a_service_that_gives_up_ownership_are_not_cancelled() {
+fn disabling_ownership_does_not_cancel_calls() {
     let mut home = Home::new();
     assert_eq!(home.enter(1, 7), RUNNING);
     home.change(disown());

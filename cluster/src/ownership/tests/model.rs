@@ -17,7 +17,7 @@ struct Process {
     gate: SlotGate,
     /// A read of the registry in flight: when it began, and its result.
     read: Option<(Instant, Arc<State>)>,
-    /// While partitioned, the process serves calls but does not hear from the registry.
+    /// While partitioned, the process serves calls but receives no registry updates.
     partitioned_until: Instant,
 }
 

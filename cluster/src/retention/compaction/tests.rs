@@ -1,4 +1,4 @@
-//! What stays of a partition: tables, and any history against a plain rule.
+//! Table tests of compaction, and random histories checked against a simple rule.
 
 use proptest::prelude::*;
 use weft_batch::{Limits, Packer, Stamp};
@@ -7,8 +7,8 @@ use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// An event: its key, if it is not empty, and its value, or a tombstone.
-type Said = (&'static str, Option<u8>);
+/// An event's key, which may be empty, and its value, or `None` for a tombstone.
+type Said/*=>KeyValue*/ = (&'static str, Option<u8>);
 
 fn event((key, value): &Said) -> Event {
     let kind = if value.is_none() { TOMBSTONE } else { "" };
@@ -19,13 +19,13 @@ fn event((key, value): &Said) -> Event {
 /// A batch as a partition stores it.
 fn batch(base_offset: u64, stored: i64, events: &[Said]) -> Batch {
     let mut packer = Packer::new(Limits::default());
-    events.iter().for_each(|said| packer.push(&event(said), 1).unwrap());
+    events.iter().for_each(|entry| packer.push(&event(entry), 1).unwrap());
     let packed = Batch::parse(packer.finish(None, None).unwrap()).unwrap();
     let stamp = Stamp { topic: 1, partition: 0, base_offset, term: 1, raft_index: base_offset, log_time_ms: stored };
     Batch::parse([packed.stamp(stamp), packed.body()].concat().into()).unwrap()
 }
 
-/// Batches one behind the other, the first stored at 0, the next at 1, and so on.
+/// Returns consecutive batches with the log times 0, 1, 2 and so on.
 fn log(batches: &[Vec<Said>]) -> Vec<Batch> {
     let mut base = 0;
     let stored = |(time, events): (i64, &Vec<Said>)| {
@@ -36,7 +36,7 @@ fn log(batches: &[Vec<Said>]) -> Vec<Batch> {
     (0..).zip(batches).map(stored).collect()
 }
 
-/// Compacts what lies before an offset, where all before `done` is compacted. Returns up to where it is then.
+/// Compacts the batches from `done` to `below`, and returns the offset up to which the log is then compacted.
 fn compact(log: &mut Vec<Batch>, done: u64, below: u64, tombstones_below: u64) -> u64 {
     let mut newest = Newest::new(Offset(tombstones_below));
     let new = |batch: &&Batch| done <= batch.header().base_offset && batch.header().end_offset() <= below;
@@ -66,25 +66,25 @@ fn offsets(log: &[Batch]) -> Vec<u64> {
 }
 
 #[test]
-fn of_each_key_the_newest_stays_where_it_was() {
+fn keeps_the_newest_event_of_each_key_at_its_offset() {
     let mut log = log(&[
         vec![("a", Some(1)), ("b", Some(1)), ("", Some(9)), ("a", Some(2))],
         vec![("a", Some(3)), ("b", None)],
         vec![("c", Some(1)), ("a", Some(4))],
     ]);
     assert_eq!(compact(&mut log, 0, 6, 0), 6);
-    assert_eq!(offsets(&log), [2, 4, 5, 6, 7], "what comes later lets nothing go, and what has no key stays");
+    assert_eq!(offsets(&log), [2, 4, 5, 6, 7], "later events supersede nothing, and keyless events stay");
     assert_eq!(compact(&mut log, 6, 8, 5), 8);
     assert_eq!(offsets(&log), [2, 5, 6, 7], "the tombstone is to stay for a while");
 }
 
 #[test]
-fn a_tombstone_goes_after_what_it_takes_away() {
+fn tombstones_are_deleted_except_as_the_last_event() {
     let batches = [vec![("a", Some(1))], vec![("a", None)], vec![("b", Some(1))], vec![("b", None)]];
     let mut all = log(&batches);
     compact(&mut all, 0, 4, 9);
     assert_eq!(offsets(&all), [3], "the last event stays, whatever it is");
-    // Without the type it is an event like any other.
+    // Without the tombstone type, an empty event is an ordinary one.
     let empty = Event { key: "a".into(), ..Event::default() };
     assert!(!is_tombstone(&empty) && is_tombstone(&event(&("a", None))) && !is_tombstone(&event(&("", None))));
 }
@@ -107,7 +107,7 @@ fn it_waits_until_there_is_enough_to_compact() {
 }
 
 #[test]
-fn tombstones_stay_for_a_day_or_as_long_as_is_said() {
+fn tombstones_stay_for_a_day_or_the_configured_time() {
     let short = Retention { tombstones_ms: Some(1_000), ..Retention::default() };
     for (retention, stay) in [(Retention::default(), 24 * HOUR_MS as i64), (short, 1_000)] {
         let may_go = |now| tombstones_may_go(&retention, Millis(now), Millis(5));
@@ -122,15 +122,15 @@ fn segments_are_joined_as_far_as_other_limits_allow() {
     assert_eq!(limits.map(|kept| join_bytes(&kept)), [u64::MAX, 100, 0, 0]);
 }
 
-fn said() -> impl Strategy<Value = Said> {
+fn said/*=>key_value*/() -> impl Strategy<Value = Said> {
     let key = prop_oneof![Just(""), Just("a"), Just("b"), Just("c"), Just("d")];
     (key, proptest::option::weighted(0.7, 0..9u8))
 }
 
 proptest! {
-    /// In one step or in many, the same events stay, and these are the right ones.
+    /// The same events remain whether compaction runs in one step or many, and they are the right ones.
     #[test]
-    fn what_stays_does_not_depend_on_the_steps(
+    fn the_result_does_not_depend_on_the_steps(
         batches in proptest::collection::vec(proptest::collection::vec(said(), 1..5), 1..20),
         steps in proptest::collection::btree_map(0..40u64, 0..40u64, 1..5),
     ) {
@@ -145,7 +145,7 @@ proptest! {
         }
         let last = steps.keys().last().copied().unwrap_or(0);
         prop_assert_eq!(compact(&mut at_once, 0, last, tombstones_below), done);
-        // A step that has found nothing new takes no tombstones either: so the last one that has counts.
+        // A step that finds no new batch deletes no tombstones either, so tombstones may differ between the two.
         let all = events(&whole);
         for (offset, event) in &all {
             let newer = all.iter().any(|(later, it)| offset < later && *later < done && it.key == event.key);
