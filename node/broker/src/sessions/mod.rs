@@ -70,7 +70,7 @@ use crate::forward::Forwarder;
 pub const RESPONSES_WAITING_MAX: usize = 4;
 
 /// How long a client may take to send a stream's first frame.
-const FIRST_TIMEOUT/*=>FIRST_FRAME_TIMEOUT*/: Duration = Duration::from_secs(10);
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens sessions for all frontends of a node. Cheap to clone.
 #[derive(Clone)]
@@ -319,7 +319,7 @@ impl SessionManager {
 async fn first_frame<T, E: ProtocolError>(
     requests: &mut (impl Stream<Item = Result<T, E>> + Unpin),
 ) -> Result<Option<T>, E> {
-    let first = tokio::time::timeout(FIRST_TIMEOUT, requests.next()).await.map_err(|_| {
+    let first = tokio::time::timeout(FIRST_FRAME_TIMEOUT, requests.next()).await.map_err(|_| {
         let message =
             format!("no `open` frame arrived within {FIRST_FRAME_TIMEOUT:?}; send it as the first frame of the stream");
         E::of(weft_api::error(ErrorCode::InvalidArgument, message))
