@@ -9,7 +9,7 @@ use weft_host::{Host, Listener, SocketBuffers};
 use super::LinkConfig;
 use super::metrics::Metrics;
 
-/// UDP and TCP on one port. If the system chooses the port, the one it chose for UDP may be taken for TCP.
+/// Binds UDP and TCP on the same port. If the system chooses the port, it may be in use for TCP, so several are tried.
 pub(super) async fn bind_both(
     host: &Arc<dyn Host>,
     config: &LinkConfig,
@@ -20,7 +20,7 @@ pub(super) async fn bind_both(
     const TRIES: usize = 8;
     let bytes = config.socket_buffer.as_u64() as usize;
     let buffers = SocketBuffers { receive_bytes: bytes, send_bytes: bytes };
-    let named = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what} {bind}: {error}"));
+    let named = |context: &str, error: io::Error| io::Error::new(error.kind(), format!("{context} {bind}: {error}"));
     let mut tries = 0;
     loop {
         let bound = host.quic(bind, buffers, endpoint.clone(), server.clone()).await;
@@ -40,16 +40,16 @@ pub(super) fn report(config: &LinkConfig, granted: SocketBuffers, metrics: &Metr
     metrics.socket_receive_bytes.set(receive as i64);
     metrics.socket_send_bytes.set(send as i64);
     metrics.mtu_bytes.set(config.mtu.into());
-    let asked = config.socket_buffer.as_u64() as usize;
-    if receive < asked || send < asked {
+    let requested = config.socket_buffer.as_u64() as usize;
+    if receive < requested || send < requested {
         tracing::warn!(
-            asked,
+            asked = requested,
             receive,
             send,
             "the kernel limited the UDP buffers for peer connections, so bursts will be dropped and retransmitted; raise the sysctls \
              net.core.rmem_max and net.core.wmem_max"
         );
     } else {
-        tracing::debug!(receive, send, "UDP buffers of links");
+        tracing::debug!(receive, send, "UDP buffer sizes for peer connections");
     }
 }

@@ -1,4 +1,4 @@
-//! This node's certificate may change while links are up.
+//! Certificate renewal while links are up.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use weft_tls::{Credentials, TlsConfig};
 use super::{Links, tls};
 
 impl Links {
-    /// Takes other credentials, for the links that come, whenever there are good ones in these files, which are read at
-    /// once when `look` says so. Never ends.
-    pub async fn watch_certificate(self, files: TlsConfig, look: Arc<Notify>) {
+    /// Watches these files and adopts valid new credentials for future links. `reload` triggers an immediate check.
+    /// Never returns.
+    pub async fn watch_certificate(self, files: TlsConfig, reload: Arc<Notify>) {
         let host = self.inner.host.clone();
         let used = self.inner.certificate.lock().clone();
         let metrics = self.inner.metrics.certificate.clone();
         let cert = files.cert.clone();
         let load = move |disk: &dyn Disk| weft_tls::load(disk, &files);
-        weft_tls::watch(host, &cert, load, look, used, metrics, |new| self.renew(new)).await;
+        weft_tls::watch(host, &cert, load, reload, used, metrics, |new| self.renew(new)).await;
     }
 
-    /// Takes other credentials for the links that come; those that are up stay.
+    /// Uses new credentials for future links. Existing links are unaffected.
     ///
     /// # Errors
-    /// They are not this node's, or not good.
+    /// Fails if the credentials are invalid or name another node.
     pub(super) fn renew(&self, credentials: Credentials) -> Result<(), String> {
         let inner = &self.inner;
         let certificate = credentials.certificate();

@@ -1,4 +1,4 @@
-//! Peers tell each other their wall clocks; log time comes from here.
+//! Peers exchange their wall clocks, so that log time does not depend on a single wrong clock.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use weft_cluster::ids::{Millis, NodeId};
 use super::peers::Link;
 use super::{Inner, Links};
 
-/// How often a node tells each peer its wall clock.
-pub(super) const TELL_EVERY: Duration = Duration::from_secs(2);
+/// How often a node sends its wall clock to each peer.
+pub(super) const TELL_EVERY/*=>CLOCK_SEND_INTERVAL*/: Duration = Duration::from_secs(2);
 /// Every connected peer sends a new reading within this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(5);
-/// A clock that stays wrong is logged once per so long.
+/// The minimum interval between log messages about a wrong clock.
 const LOG_EVERY: Duration = Duration::from_secs(600);
 
-/// The peers' clocks, and this node's steady one.
+/// The peers' clock readings, and the origin of this node's monotonic clock.
 pub(super) struct Clock {
     origin: Instant,
     clocks: Mutex<Clocks>,
@@ -44,20 +44,20 @@ impl Inner {
         self.clock.clocks.lock().judge(now, self.me.id, self.host.wall(), voters.iter().copied(), tolerance)
     }
 
-    /// This node's wall clock as it is told to peers.
+    /// This node's wall clock in the format sent to peers.
     pub(super) fn wall_ms(&self) -> u64 {
         u64::try_from(self.host.wall().0).unwrap_or(0)
     }
 
-    /// A peer has told its wall clock, in its Hello or later: so the clocks of those who vote for a leader are known to
-    /// it before it leads. 0: it did not tell.
-    pub(super) fn clock_heard(&self, link: &Link, wall_ms: u64) {
+    /// Records a peer's wall clock, or ignores it if it is 0 (absent). The Hello has a reading too, so that a new
+    /// leader already knows its voters' clocks.
+    pub(super) fn clock_heard/*=>record_clock*/(&self, link: &Link, wall_ms: u64) {
         if wall_ms == 0 {
             return;
         }
         let wall = i64::try_from(wall_ms).unwrap_or(i64::MAX);
         let now = self.clock.origin.elapsed();
-        // It is older by the way here.
+        // Add the one-way latency, by which the reading is out of date.
         let wall = Millis(wall.saturating_add((link.connection.rtt() / 2).as_millis() as i64));
         self.clock.clocks.lock().heard(now, link.peer.id, wall);
         let ahead_ms = wall.0.saturating_sub(self.host.wall().0);
@@ -66,10 +66,11 @@ impl Inner {
 }
 
 impl Links {
-    /// Log time for an entry of a group that this node leads: the wall clock, or the median of the voters' where this
-    /// node's is further than `link.clock_tolerance` from it; never before `previous`.
+    /// Returns the log time for an entry of a group that this node leads: the wall clock, or the median of the voters'
+    /// clocks if this node's differs from it by more than `link.clock_tolerance`. The result is never before
+    /// `previous`.
     ///
-    /// `voters` is asked only when some peer's clock is far from this node's.
+    /// `voters` is called only if some peer's clock is far from this node's.
     pub fn log_time(&self, previous: Millis, voters: impl FnOnce() -> Vec<NodeId>) -> Millis {
         let inner = &self.inner;
         let now = inner.clock.origin.elapsed();

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// The least MTU that QUIC allows.
+/// The smallest MTU that QUIC allows.
 pub const MTU_MIN: u16 = 1_200;
-/// Ten datagrams in one system call may hold at most 64 KiB.
+/// The largest MTU. One system call sends ten datagrams, which must total at most 64 KiB.
 pub const MTU_MAX: u16 = 6_500;
 
 /// Settings of the links between nodes.
@@ -17,24 +17,24 @@ pub struct LinkConfig {
     /// Upper limit on the UDP payload size in bytes, 1,200 to 6,500, or 0 for none. Each link discovers the largest size that its
     /// path supports.
     pub mtu: u16,
-    /// Asked for as the UDP socket's receive and send buffers. Less than that is logged.
+    /// Requested size of the UDP socket's receive and send buffers. A smaller grant is logged.
     pub socket_buffer: ByteSize,
-    /// How long a peer may be silent before nothing new is sent there.
+    /// How long a peer may be silent before it is suspect and gets no new requests.
     #[serde(with = "humantime_serde")]
     pub suspect_after: Duration,
     /// A peer that was silent for this long is pinged.
     #[serde(with = "humantime_serde")]
     pub ping_after: Duration,
-    /// A link on which nothing was heard for this long is closed and dialled anew.
+    /// A link that receives nothing for this long is closed and redialled.
     #[serde(with = "humantime_serde")]
     pub idle_timeout: Duration,
     /// The round trip assumed until one is measured.
     #[serde(with = "humantime_serde")]
     pub initial_rtt: Duration,
-    /// How long a dial, or a handshake that came in, may take.
+    /// Timeout of an outgoing or incoming handshake.
     #[serde(with = "humantime_serde")]
     pub handshake_timeout: Duration,
-    /// Handshakes in progress at a time; more are refused.
+    /// Maximum number of incoming handshakes in progress. Further ones are rejected.
     pub handshakes_max: usize,
     /// The first pause before a lost link is dialled again; it doubles with jitter.
     #[serde(with = "humantime_serde")]
@@ -42,20 +42,20 @@ pub struct LinkConfig {
     /// The longest pause between two dials.
     #[serde(with = "humantime_serde")]
     pub backoff_max: Duration,
-    /// Requests that wait to be sent, per peer and lane. More wait at their caller.
+    /// Maximum number of requests queued per peer and traffic class. Further callers wait.
     pub queue_requests_max: usize,
-    /// Bytes of requests that wait to be sent, per peer and lane.
+    /// Maximum bytes of requests queued per peer and traffic class.
     pub queue_bytes_max: ByteSize,
     /// Bytes a peer may send on one stream before this node has read them.
     pub stream_window: ByteSize,
     /// Bytes a peer may send on all streams before this node has read them.
     pub connection_window: ByteSize,
-    /// A node whose wall clock is further than this from the median of a shard's voters stamps what it owns with the
-    /// median instead.
+    /// If a shard leader's wall clock differs from the median of the shard's voters by more than this, it uses the
+    /// median as log time.
     #[serde(with = "humantime_serde")]
     pub clock_tolerance: Duration,
-    /// A link with an edge node, but for the one by which that follows the cluster, is closed when nothing has run on
-    /// it for so long.
+    /// A link with an edge node is closed after being unused for this long, except for the link through which the edge
+    /// node follows the cluster.
     #[serde(with = "humantime_serde")]
     pub unused_after: Duration,
 }
@@ -83,18 +83,18 @@ impl Default for LinkConfig {
     }
 }
 
-/// The most that `calm_pace` gives.
+/// The maximum of `calm_pace`.
 const CALM_PACE_MAX: u128 = 5;
 
 impl LinkConfig {
-    /// So many times as long may a peer be silent while nothing on a link on demand waits for it. It is pinged often enough that
-    /// the link does not end for that.
+    /// The factor by which the ping and suspicion timeouts are extended on an on-demand link with no request in flight.
+    /// It is small enough that pings still prevent the idle timeout.
     pub(super) fn calm_pace(&self) -> u32 {
         let pace = self.idle_timeout.as_millis() / (self.ping_after.as_millis() * 3).max(1);
         u32::try_from(pace.clamp(1, CALM_PACE_MAX)).expect("it is small")
     }
 
-    /// Checks the ranges. The error is one sentence that names the key and what would be right.
+    /// Validates the settings. The error names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         if self.mtu != 0 && !(MTU_MIN..=MTU_MAX).contains(&self.mtu) {
             return Err(format!(

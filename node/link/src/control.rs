@@ -1,4 +1,4 @@
-//! Questions that nodes ask each other, each with one answer.
+//! Typed requests on the control lane.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use weft_proto::internal::v1::{ControlRequest, ControlResponse, control_request,
 use super::{Lane, LinkError, Links};
 
 impl Links {
-    /// Sends a request of the control lane and waits for its answer, which may be the peer's refusal. `None`: it is none that this
-    /// version knows.
+    /// Sends a request on the control lane and waits for its response, which may be an error from the peer. Returns
+    /// `None` if this version cannot decode the response.
     ///
     /// # Errors
-    /// As of `request`.
-    pub async fn ask(
+    /// See `request`.
+    pub async fn ask/*=>control_request*/(
         &self,
         to: NodeId,
         request: control_request::Request,

@@ -1,4 +1,4 @@
-//! How links come up: dialling, accepting, Hello both ways, and dialling again when one is lost.
+//! Link establishment: dialling, accepting, the Hello exchange, and redialling after a loss.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,19 +18,20 @@ use super::hello::{self, HELLO_BYTES_MAX};
 use super::peers::{Link, Refusal, Slot, code};
 use super::{Inner, KIND_HELLO, Lane, LinkError, Peer, open_stream};
 
-/// The node with the greater id leaves the first dial to the other for so long, so that there is one link.
-const COURTESY: Duration = Duration::from_millis(200);
-/// After refusals the pauses are at least this long, before jitter.
+/// The node with the higher ID delays its first dial by this long, so that usually only one link is created.
+const COURTESY/*=>FIRST_DIAL_DELAY*/: Duration = Duration::from_millis(200);
+/// The minimum pause after a rejection, before jitter.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// A peer whose link is there on demand is dialled so often in a row; then again when it is asked for again.
+/// An on-demand peer is dialled at most this many times in a row, and then only when it is needed again.
 const DIALS_MAX: u32 = 3;
-/// And it is forgotten when nothing was to be sent to it for so long. Until then what the end of its link says of it counts.
+/// An on-demand peer without a link is forgotten after being unneeded for this long. Until then its last status
+/// applies.
 const UNWANTED_MAX: Duration = Duration::from_secs(5);
 /// QUIC's codes from here on are TLS alerts (RFC 9001, section 4.8).
 const TLS_ALERT: u64 = 0x100;
 /// The certificate's issuer is not known (RFC 8446, section 6.2).
 const UNKNOWN_CA: u64 = 48;
-/// A signature does not fit: so it is with a CA of the same name and another key.
+/// A signature is invalid, which happens with a CA that has the same name but another key.
 const DECRYPT_ERROR: u64 = 51;
 /// Reasons remembered so that each is logged once.
 const REASONS_MAX: usize = 1_024;
@@ -38,25 +39,25 @@ const REASONS_MAX: usize = 1_024;
 /// Why a dial gave no link.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
-    /// Nobody answered in time, or the connection broke.
+    /// The dial timed out, or the connection failed.
     #[error("{0}")]
     Failed(String),
-    /// This node refused the peer, or the peer this node.
+    /// Either node rejected the other.
     #[error("{1}")]
     Refused(NodeId, String),
-    /// The two are of different clusters.
+    /// The nodes belong to different clusters.
     #[error("{0}")]
     Foreign(String),
-    /// The peer refused this node: a node of its name is there and answers.
+    /// The peer rejected this node, because a running node has the same name or ID.
     #[error("{0}")]
-    Namesake(String),
-    /// The peer refused this node: it has met a newer start of it.
+    Namesake/*=>Duplicate*/(String),
+    /// The peer rejected this node as an old copy of its data directory.
     #[error("{0}")]
     Outdated(String),
 }
 
-/// Keeps a link to a peer up for as long as it is known; one on demand is dialled when somebody waits for it.
-pub(super) async fn keep(inner: Arc<Inner>, slot: Arc<Slot>) {
+/// Maintains the link to a peer until the peer is forgotten. An on-demand link is dialled only when a request needs it.
+pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
     let mut links = slot.link.subscribe();
     if inner.me.id > slot.id && !slot.is_on_demand() {
         pause(&slot, COURTESY).await;
@@ -64,13 +65,14 @@ pub(super) async fn keep(inner: Arc<Inner>, slot: Arc<Slot>) {
     let mut failures = 0;
     let mut name = None;
     while !slot.forgotten.is_cancelled() {
-        // Before the look at the link: who begins to wait after it finds one, or is seen in the next turn.
+        // Clear the flag before checking the link, so that a request that sets it later either finds a link or is seen
+        // in the next iteration.
         let is_wanted = slot.wanted.swap(false, Ordering::AcqRel);
         let linked = links.borrow_and_update().as_ref().map(|link| link.peer.name.clone());
         if linked.is_some() {
             (failures, name) = (0, linked);
             *slot.missing.lock() = None;
-            // A dial may have failed while the peer came by itself.
+            // A dial may have failed while the peer was connecting to this node.
             slot.in_vain.store(false, Ordering::Release);
             tokio::select! {
                 changed = links.changed() => if changed.is_err() { return },
@@ -90,13 +92,14 @@ pub(super) async fn keep(inner: Arc<Inner>, slot: Arc<Slot>) {
             }
             continue;
         }
-        // Who asks while it is dialled cuts no pause short.
+        // Keep the flag set while dialling, so that new requests do not cut the backoff short.
         slot.wanted.store(true, Ordering::Release);
         if let Some(address) = inner.located(slot.id) {
             *slot.address.lock() = address;
         }
         let address = *slot.address.lock();
-        // After a restart with an empty folder another node answers there: dialling it would give a second link.
+        // After a restart with an empty data directory, a different node has this address. Dialling it would create a
+        // second link to it.
         let taken = inner.link_at(address).is_some_and(|link| link.peer.id != slot.id);
         let result = if taken {
             Err(DialError::Failed("a different node is at this address".into()))
@@ -119,7 +122,7 @@ pub(super) async fn keep(inner: Arc<Inner>, slot: Arc<Slot>) {
             }
         };
         if slot.is_on_demand() {
-            // Whoever waits has others to turn to.
+            // Fail the waiting requests, whose callers can try other nodes.
             slot.in_vain.store(true, Ordering::Release);
             slot.link.send_modify(|_| {});
         }
@@ -143,7 +146,7 @@ async fn pause(slot: &Slot, pause: Duration) {
     }
 }
 
-/// Dials an address, or says who is there if a link to it is up.
+/// Dials an address and returns the peer. An existing link to that address is reused.
 pub(super) async fn dial(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialError> {
     let turn = inner.table().dials.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))).clone();
     let result = {
@@ -153,11 +156,11 @@ pub(super) async fn dial(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer
             None => dial_now(inner, address).await,
         }
     };
-    // The table holds one, this function one: nobody else dials there.
+    // Only the table and this call hold the semaphore, so no other dial is waiting.
     if Arc::strong_count(&turn) == 2 {
         inner.table().dials.remove(&address);
     }
-    // A seed may be a name of a node that calls itself by another address.
+    // A seed address may differ from the address that the node advertises.
     if let Ok(peer) = &result {
         inner.table().at.insert(address, peer.id);
     }
@@ -192,7 +195,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
     let shake = async {
         let connection = connecting.await.map_err(why)?;
         inner.announce().await;
-        let heard = async {
+        let exchange = async {
             let (mut send, receive) =
                 open_stream(&connection, KIND_HELLO, Lane::Control).await.ok_or_else(|| ended(&connection))?;
             write_hello(inner, &mut send).await.ok_or_else(|| ended(&connection))?;
@@ -203,8 +206,8 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
                 Err(Some(reason)) => Err(DialError::Refused(NodeId(0), reason)),
             }
         };
-        let heard = heard.await?;
-        Ok((connection, heard))
+        let exchange = exchange.await?;
+        Ok((connection, exchange))
     };
     let (connection, (hello, mut send)) = timeout_at(deadline, shake)
         .await
@@ -226,15 +229,15 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
 
 /// Accepts connections until the endpoint closes.
 pub(super) async fn accept(inner: Arc<Inner>) {
-    let places = Arc::new(Semaphore::new(inner.config.handshakes_max));
+    let permits = Arc::new(Semaphore::new(inner.config.handshakes_max));
     while let Some(incoming) = inner.endpoint.accept().await {
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             inner.metrics.handshakes_over_limit.inc();
             incoming.refuse();
             continue;
         };
         // Under a flood, the sender must first show that it can receive at its address.
-        if places.available_permits() < inner.config.handshakes_max / 2 && incoming.may_retry() {
+        if permits.available_permits() < inner.config.handshakes_max / 2 && incoming.may_retry() {
             let _ = incoming.retry();
             continue;
         }
@@ -245,10 +248,10 @@ pub(super) async fn accept(inner: Arc<Inner>) {
                 accepting.metrics.handshakes_failed.inc();
                 accepting.refuse(&format!("{}: {reason}", from.ip()));
             }
-            drop(place);
+            drop(permit);
         });
     }
-    // This task is vital: it ends by itself only if the socket has failed, not if the links were closed.
+    // A vital task that returns is treated as a failure. That is correct only if the socket failed, not after `close`.
     if inner.closing.is_cancelled() {
         std::future::pending().await
     }
@@ -284,7 +287,7 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
 }
 
 /// A handshake completes after its deadline only if this process was paused, and then the clock reading is stale.
-fn hear_clock(inner: &Inner, link: &Link, hello: &Hello, deadline: Instant) {
+fn hear_clock/*=>record_hello_clock*/(inner: &Inner, link: &Link, hello: &Hello, deadline: Instant) {
     if Instant::now() <= deadline {
         inner.clock_heard(link, hello.wall_ms);
     }
@@ -308,7 +311,7 @@ async fn write_hello(inner: &Inner, send: &mut SendStream) -> Option<()> {
     send.write_all_chunks(&mut [length.to_vec().into(), hello.into()]).await.ok()
 }
 
-/// `Err(None)`: the connection ended before it.
+/// Returns `Err(None)` if the connection ended before the Hello arrived.
 async fn read_hello(receive: RecvStream) -> Result<Hello, Option<String>> {
     let mut reader = FrameReader::new(receive, HELLO_BYTES_MAX);
     match reader.next().await {
@@ -319,14 +322,15 @@ async fn read_hello(receive: RecvStream) -> Result<Hello, Option<String>> {
     }
 }
 
-fn ended(connection: &Connection) -> DialError {
+fn ended/*=>close_without_hello*/(connection: &Connection) -> DialError {
     let reason = connection.close_reason();
     connection.close(0u32.into(), b"no Hello");
     reason.map_or_else(|| DialError::Failed("the stream of its Hello ended".into()), why)
 }
 
-/// A refusal by the peer's door or by either certificate check comes as a closed connection.
-fn why(error: ConnectionError) -> DialError {
+/// Classifies a connection error. A rejection by the peer or by either certificate check arrives as a closed
+/// connection.
+fn why/*=>dial_error*/(error: ConnectionError) -> DialError {
     match error {
         ConnectionError::ApplicationClosed(close) if close.error_code == code::REFUSED => {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
@@ -349,9 +353,9 @@ fn why(error: ConnectionError) -> DialError {
     }
 }
 
-/// Which side refuses the other's certificate, why, and what would be right; `None` if it is not a matter of that.
-fn certificate(error: &ConnectionError) -> Option<String> {
-    let (who, code, reason) = match error {
+/// Describes which side rejected the other's certificate, why, and the remedy. Returns `None` for other errors.
+fn certificate/*=>certificate_error*/(error: &ConnectionError) -> Option<String> {
+    let (side, code, reason) = match error {
         ConnectionError::TransportError(error) => {
             ("this node rejects its certificate", u64::from(error.code), error.reason.clone())
         }
@@ -361,7 +365,7 @@ fn certificate(error: &ConnectionError) -> Option<String> {
         }
         _ => return None,
     };
-    // Not to the second: a cause that goes on is logged once.
+    // Strip the timestamp, so that a persistent cause is logged only once.
     let reason = reason.split(": verification time").next().unwrap_or_default();
     let advice = match code.checked_sub(TLS_ALERT)? {
         UNKNOWN_CA | DECRYPT_ERROR => {
@@ -371,11 +375,11 @@ fn certificate(error: &ConnectionError) -> Option<String> {
         alert if alert <= u64::from(u8::MAX) => "",
         _ => return None,
     };
-    Some(format!("{who} ({reason}){advice}"))
+    Some(format!("{side} ({reason}){advice}"))
 }
 
 impl Inner {
-    /// Counts a refusal and logs each reason once.
+    /// Counts a rejection and logs each distinct reason once.
     pub(super) fn refuse(&self, reason: &str) {
         self.metrics.refused.inc();
         let mut reasons = self.reasons.lock();

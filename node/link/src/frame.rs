@@ -14,11 +14,12 @@ use super::{Inner, Lane, LinkError, Parts};
 const LENGTH_BYTES: usize = 4;
 /// Chunks read from quinn at a time.
 const CHUNKS: usize = 32;
-/// What has up to so many bytes is copied next to its head and handed to quinn in one piece; what is larger is handed through.
+/// Payloads up to this size are copied next to their header and passed to quinn as one chunk. Larger ones are not
+/// copied.
 pub(super) const COPIED_BYTES_MAX: usize = 1_024;
-/// The code of a stream that was given up by its sender.
+/// The reset code of a stream that its sender dropped.
 pub(super) const RESET_DROPPED: VarInt = VarInt::from_u32(1);
-/// The code of a stream that broke the rules.
+/// The stop code of a stream on which the peer violated the protocol.
 pub(super) const RESET_BROKEN: VarInt = VarInt::from_u32(2);
 
 /// A length over the limit.
@@ -44,8 +45,8 @@ impl Decoder {
         }
     }
 
-    /// Whether a frame has begun and not ended.
-    pub(super) fn midway(&self) -> bool {
+    /// Whether the decoder holds an incomplete frame.
+    pub(super) fn midway/*=>has_partial_frame*/(&self) -> bool {
         self.bytes > 0
     }
 
@@ -55,8 +56,8 @@ impl Decoder {
             return Ok(None);
         }
         let mut length = [0; LENGTH_BYTES];
-        for (place, byte) in length.iter_mut().zip(self.chunks.iter().flat_map(|chunk| chunk.iter())) {
-            *place = *byte;
+        for (target, byte) in length.iter_mut().zip(self.chunks.iter().flat_map(|chunk| chunk.iter())) {
+            *target = *byte;
         }
         let length = u32::from_be_bytes(length) as usize;
         if length > self.frame_bytes_max {
@@ -111,19 +112,20 @@ pub fn count_frames(chunks: &[Bytes]) -> usize {
     std::iter::from_fn(|| decoder.next().ok().flatten()).count()
 }
 
-/// Why a stream gave no further frame.
-pub(super) enum Broken {
-    /// The peer or the link is gone, or the peer gave the stream up.
+/// The reason why a stream yields no further frame.
+pub(super) enum Broken/*=>StreamError*/ {
+    /// The link was lost, or the peer reset the stream.
     Lost,
-    /// The peer broke the rules.
-    Rules(String),
+    /// The peer violated the protocol.
+    Rules/*=>Protocol*/(String),
 }
 
 /// Reads frames from a QUIC stream.
 pub(super) struct FrameReader {
     stream: quinn::RecvStream,
     decoder: Decoder,
-    /// Empty between two reads. Most find nothing, and would make and drop all of them in vain.
+    /// A reusable read buffer, empty between reads. Most reads find no data, so building it each time would be wasted
+    /// work.
     chunks: Box<[Bytes; CHUNKS]>,
 }
 
@@ -132,7 +134,8 @@ impl FrameReader {
         FrameReader { stream, decoder: Decoder::new(frame_bytes_max), chunks: Box::default() }
     }
 
-    /// The next frame; `None` at the end in order. Cancel-safe: what was read stays in the decoder.
+    /// Returns the next frame, or `None` at a clean end of the stream. Cancel-safe, because partial data stays in the
+    /// decoder.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Broken> {
         loop {
             match self.decoder.next() {
@@ -156,9 +159,9 @@ impl FrameReader {
     }
 }
 
-/// Sends frames on a stream of its own.
+/// Sends frames on a dedicated stream.
 ///
-/// Dropped without `finish`, it resets the stream: the peer's `next` answers `Lost` and not `None`.
+/// If it is dropped without `finish`, it resets the stream, and the peer's `next` returns `Lost` rather than `None`.
 pub struct FrameSender {
     pub(super) to: NodeId,
     pub(super) frame_bytes_max: usize,
@@ -172,7 +175,8 @@ impl FrameSender {
     /// Sends one frame; waits for the peer's flow control.
     ///
     /// # Errors
-    /// `TooLarge`: nothing was sent. `Lost`: the peer is gone or does not want more.
+    /// `TooLarge` if the frame is over the limit, in which case nothing was sent. `Lost` if the link is lost or the
+    /// peer stopped reading.
     pub async fn send(&mut self, parts: Parts) -> Result<(), LinkError> {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         if bytes > self.frame_bytes_max {
@@ -191,7 +195,7 @@ impl FrameSender {
         self.stream.write_all_chunks(&mut chunks).await.map_err(|_| LinkError::Lost(self.to))
     }
 
-    /// Ends the stream in order: the peer's `next` answers `None`.
+    /// Ends the stream cleanly, so that the peer's `next` returns `None`.
     pub fn finish(&mut self) {
         self.finished = true;
         let _ = self.stream.finish();
@@ -206,7 +210,7 @@ impl Drop for FrameSender {
     }
 }
 
-/// Receives frames from a stream of its own.
+/// Receives frames from a dedicated stream.
 pub struct FrameReceiver {
     pub(super) from: NodeId,
     pub(super) lane: Lane,
@@ -216,10 +220,10 @@ pub struct FrameReceiver {
 }
 
 impl FrameReceiver {
-    /// The next frame; `None` at the end in order. Cancel-safe.
+    /// Returns the next frame, or `None` at a clean end of the stream. Cancel-safe.
     ///
     /// # Errors
-    /// `Lost`: the link or the stream is gone, or the peer broke the rules (logged and counted).
+    /// `Lost` if the link or stream is lost, or if the peer violated the protocol, which is logged and counted.
     pub async fn next(&mut self) -> Result<Option<Bytes>, LinkError> {
         match self.reader.next().await {
             Ok(frame) => Ok(frame),

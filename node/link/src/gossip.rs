@@ -1,4 +1,4 @@
-//! SWIM packets over links: as datagrams, or, when they are larger, on streams of their own.
+//! Sends SWIM packets over links, as datagrams or, if they are too large, on unidirectional streams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use super::peers::Link;
 use super::{Inner, Lane, OPEN_TIMEOUT, dial, serve};
 
 impl Inner {
-    /// SWIM packets are never waited for: without a door they are dropped. So are those from and to edge nodes, which take no part.
+    /// Passes a SWIM packet to the handler, or drops it if no handler is set yet. Packets from and to edge nodes are
+    /// dropped too, because those nodes do not gossip.
     pub(super) fn gossip_in(&self, link: &Link, packet: Bytes) {
         match &*self.door.borrow() {
-            Some(door) if !link.on_demand => door.gossip(link.peer.peer_address, packet),
+            Some(handler) if !link.on_demand => handler.gossip(link.peer.peer_address, packet),
             _ => drop(self.metrics.gossip_dropped.inc()),
         }
     }
@@ -24,7 +25,8 @@ impl Inner {
         }
         let first = {
             let mut table = self.table();
-            // Whoever is known at the address is being dialled; what is dialled already, too.
+            // Do not dial an address that belongs to a known peer, which has its own dial loop, or that is already
+            // being dialled.
             let known = table.at.get(&to).is_some_and(|node| table.slots.contains_key(node));
             let dialled = table.dials.contains_key(&to);
             if !known && !dialled {

@@ -1,4 +1,4 @@
-//! The first message on a link, both ways: who is there, and whether the two fit together.
+//! The Hello: the first message in each direction of a link, which identifies the node and checks compatibility.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,9 +10,10 @@ use weft_proto::internal::v1::Hello;
 
 use super::{Me, Peer};
 
-/// The oldest link protocol that this node speaks.
+/// The oldest link protocol version that this node supports.
 pub(super) const PROTOCOL_MIN: u32 = 1;
-/// The newest link protocol that this node speaks. 2: a frame of the publish lane may have several batches.
+/// The newest link protocol version that this node supports. Version 2 allows several batches per frame on the publish
+/// lane.
 pub(super) const PROTOCOL_MAX: u32 = 2;
 /// The largest Hello.
 pub(super) const HELLO_BYTES_MAX: usize = 4_096;
@@ -20,7 +21,7 @@ pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 const TEXT_BYTES_MAX: usize = 256;
 
 /// Returns this node's Hello, without its clock and lineage.
-pub(super) fn mine(me: &Me, cluster: u64) -> Hello {
+pub(super) fn mine/*=>local_hello*/(me: &Me, cluster: u64) -> Hello {
     Hello {
         cluster_id: cluster,
         node: me.id.0,
@@ -40,18 +41,18 @@ pub(super) fn mine(me: &Me, cluster: u64) -> Hello {
     }
 }
 
-/// The node name in the certificate that the peer has shown.
+/// The node name in the peer's certificate.
 pub(super) fn certified_name(connection: &Connection) -> Option<String> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     weft_tls::name_of(chain.first()?)
 }
 
-/// Whether this node has dialled itself: a seed may be a name that leads to any node.
+/// Whether this node has dialled itself, which happens because a seed name may resolve to any node.
 pub(super) fn is_itself(me: &Me, hello: &Hello) -> bool {
     hello.node == me.id.0 && hello.name == me.name && hello.generation == me.generation.0 && hello.start == me.start
 }
 
-/// Whether a peer is of another cluster than this node. One that is of none yet may join any.
+/// Whether a peer belongs to a different cluster. A node without a cluster may join any.
 pub(super) fn is_foreign(cluster: u64, hello: &Hello) -> bool {
     hello.cluster_id != 0 && cluster != 0 && hello.cluster_id != cluster
 }
@@ -59,7 +60,7 @@ pub(super) fn is_foreign(cluster: u64, hello: &Hello) -> bool {
 /// Checks a peer's Hello against its certificate and this node.
 ///
 /// # Errors
-/// The reason to refuse it, as a sentence about the peer.
+/// The reason for rejecting the peer, as a sentence about it.
 pub(super) fn check(
     me: &Me,
     cluster: u64,
@@ -81,7 +82,7 @@ pub(super) fn check(
         return Err(format!(
             "it identifies as `{}`, but its certificate names `{}`",
             hello.name,
-            certified.unwrap_or("nobody")
+            certified.unwrap_or("no node")
         ));
     }
     if hello.node == 0 {

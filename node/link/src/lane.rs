@@ -1,8 +1,11 @@
-//! Small requests of a lane: many at a time on one ordered stream per direction, each with a number.
+//! Multiplexes a lane's small requests on one ordered stream per direction.
 //!
-//! Frame: u64 number, big endian; u8 flags; body. What is queued at one wake-up leaves in one write. On the call lane a
-//! request that is dropped before its answer is cancelled at the peer, and so are all when the link ends. No more calls are sent than the
-//! peer answers at a time: those would stand in the stream before the cancels that make room for them.
+//! A frame is a big-endian u64 request number, a u8 of flags, and the body. Frames queued at one wake-up leave in one
+//! write.
+//!
+//! On the call lane, a request that is dropped before its response is cancelled at the peer, as are all calls when the
+//! link ends. No more calls are sent than the peer serves at a time, because the excess would block the stream ahead of
+//! the cancellations that free capacity.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,38 +27,39 @@ use super::{Inner, KIND_REQUESTS, Lane, LinkError, Parts};
 
 mod inline;
 
-/// Bytes before a body.
+/// The size of the request number and flags.
 pub(super) const HEAD_BYTES: usize = 9;
-/// Frames that leave in one write at most.
+/// The maximum number of frames per write.
 const BATCH_FRAMES: usize = 256;
-/// Requests of one peer and lane that are being answered at a time; more stay in the peer's queue.
+/// The maximum number of requests in progress per peer and lane. Further ones stay in the peer's queue.
 pub(super) const ANSWERING_MAX: usize = 4_096;
-/// Bytes of requests of one peer and lane that are being answered at a time. At least the largest frame.
+/// The maximum bytes of requests in progress per peer and lane. Must be at least the largest frame.
 pub(super) const ANSWERING_BYTES_MAX: usize = 64 << 20;
-/// The answer is the reason of a refusal.
+/// The response is a rejection, and its body is the reason.
 const FLAG_REFUSED: u8 = 1;
-/// Nobody waits for the answer to this request any more.
+/// The sender has cancelled the request with this number.
 pub(super) const FLAG_CANCEL: u8 = 2;
 
 const QUEUED: u8 = 0;
 const WRITTEN: u8 = 1;
 const CANCELLED: u8 = 2;
 
-/// A frame that waits for its write.
+/// A frame that is queued for writing.
 pub(super) struct Outgoing {
     number: u64,
     flags: u8,
     parts: Parts,
     bytes: usize,
-    // Requests: whether it was written or given up, whichever came first.
+    // For requests: moves from `QUEUED` to `WRITTEN` or `CANCELLED`, whichever happens first. This makes `NotSent`
+    // reliable.
     claim: Option<Arc<AtomicU8>>,
-    _room: Option<OwnedSemaphorePermit>,
-    // Requests only: what the limits of the queue hold, in the metric.
+    _room/*=>_permit*/: Option<OwnedSemaphorePermit>,
+    // For requests: the frame's share of the queue metric.
     _queued: Option<Queued>,
 }
 
-/// Bytes of a request that waits for its write.
-struct Queued {
+/// Counts a queued request's bytes in the metric until it is dropped.
+struct Queued/*=>QueuedBytes*/ {
     gauge: Gauge,
     bytes: i64,
 }
@@ -76,7 +80,7 @@ impl Drop for Queued {
 
 type Answer = Result<Bytes, String>;
 
-struct Waiting {
+struct Waiting/*=>PendingResponses*/ {
     open: bool,
     next: u64,
     answers: BTreeMap<u64, oneshot::Sender<Answer>>,
@@ -86,7 +90,7 @@ struct Waiting {
 pub(super) struct LaneClient {
     to: NodeId,
     queue: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
+    room/*=>capacity*/: Arc<Semaphore>,
     queue_bytes: Gauge,
     bytes_max: usize,
     cost_min: usize,
@@ -94,17 +98,17 @@ pub(super) struct LaneClient {
     down: CancellationToken,
 }
 
-/// A request that is queued or on its way.
-pub(super) struct Pending {
+/// A request that is queued or in flight.
+pub(super) struct Pending/*=>PendingRequest*/ {
     lane: Arc<LaneClient>,
     number: u64,
     claim: Arc<AtomicU8>,
     answer: oneshot::Receiver<Answer>,
-    /// Of a call: its part of the peer's `CallWindow`.
+    /// For a call, its share of the peer's `CallWindow`.
     pub(super) window: Option<OwnedSemaphorePermit>,
 }
 
-/// What a peer has room for on the call lane. A call has its part until it is answered, or its cancel is written.
+/// The peer's capacity for calls. A call holds its share until its response arrives or its cancellation is written.
 pub(super) struct CallWindow(Arc<Semaphore>);
 
 impl CallWindow {
@@ -112,12 +116,12 @@ impl CallWindow {
         CallWindow(Arc::new(Semaphore::new(ANSWERING_BYTES_MAX)))
     }
 
-    /// The part for a call of `bytes`, if there is room now and no other call waits.
+    /// Reserves the share for a call of `bytes`, if it is free and no other call is waiting.
     pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         self.0.clone().try_acquire_many_owned(Self::cost(bytes)).ok()
     }
 
-    /// Waits for it.
+    /// Waits for the share for a call of `bytes`.
     pub(super) async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
         self.0.clone().acquire_many_owned(Self::cost(bytes)).await.expect("it is never closed")
     }
@@ -148,10 +152,10 @@ impl LaneClient {
         client
     }
 
-    /// Queues a request, in the order of first polls. `Err`: the lane is gone, nothing was queued.
+    /// Queues a request, in the order of first polls. Returns `Err` without queueing if the lane is closed.
     pub(super) async fn push(self: &Arc<Self>, parts: &Parts, bytes: usize) -> Result<Pending, ()> {
         let cost = bytes.clamp(self.cost_min, self.bytes_max) as u32;
-        let room = self.room.clone().acquire_many_owned(cost).await.map_err(drop)?;
+        let permit = self.room.clone().acquire_many_owned(cost).await.map_err(drop)?;
         let (answered, answer) = oneshot::channel();
         let claim = Arc::new(AtomicU8::new(QUEUED));
         let number = {
@@ -168,22 +172,22 @@ impl LaneClient {
         let parts = parts.clone();
         let claim = Some(claim);
         let queued = Some(Queued::new(&self.queue_bytes, bytes));
-        let out = Outgoing { number, flags: 0, parts, bytes, claim, _room: Some(room), _queued: queued };
-        // Each permit is at least `cost_min`, so there is a place for whoever holds one.
+        let out = Outgoing { number, flags: 0, parts, bytes, claim, _room: Some(permit), _queued: queued };
+        // Each permit costs at least `cost_min`, so the channel has a free slot for every permit.
         self.queue.try_send(out).map_err(drop)?;
         Ok(pending)
     }
 
-    /// Tells the peer that nobody waits for an answer any more.
+    /// Sends a cancellation for a call.
     fn cancel(&self, number: u64, window: OwnedSemaphorePermit) {
         let parts = Parts::new();
-        let room = Some(window);
-        let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _room: room, _queued: None };
-        // There is a place for whoever holds a permit, unless the lane has ended.
+        let permit = Some(window);
+        let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _room: permit, _queued: None };
+        // The channel has a free slot for every permit, so this fails only if the lane has ended.
         let _ = self.queue.try_send(out);
     }
 
-    /// All that waits fails: written ones as lost, the others as not sent.
+    /// Fails all pending requests: written ones as `Lost`, the others as `NotSent`.
     fn fail(&self) {
         let answers = {
             let mut waiting = self.waiting();
@@ -206,7 +210,8 @@ impl LaneClient {
 }
 
 impl Pending {
-    /// Waits for the answer, until the deadline if there is one. The error is honest about what left this node.
+    /// Waits for the response, until the deadline if there is one. Returns `NotSent` only if the request was never
+    /// written.
     pub(super) async fn answer(mut self, deadline: Option<Instant>) -> Result<Bytes, LinkError> {
         let to = self.lane.to;
         match until(deadline, &mut self.answer).await {
@@ -218,8 +223,8 @@ impl Pending {
         }
     }
 
-    /// True if not a byte has left and none will.
-    fn give_up(&self) -> bool {
+    /// Cancels the request if it is still queued. Returns true if no byte was or will be sent.
+    fn give_up/*=>cancel_if_queued*/(&self) -> bool {
         self.claim.compare_exchange(QUEUED, CANCELLED, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
@@ -234,7 +239,7 @@ impl Drop for Pending {
     }
 }
 
-/// `None` if there is a deadline, and it comes first.
+/// Runs `work`, or returns `None` if the deadline passes first.
 pub(super) async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
@@ -279,7 +284,7 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
         let answered = client.waiting().answers.remove(&number);
         if let Some(answered) = answered {
             let refused = flags & FLAG_REFUSED != 0;
-            // Nobody may be waiting any more: the deadline has passed.
+            // The caller may have timed out.
             let _ = answered.send(if refused { Err(String::from_utf8_lossy(&frame).into_owned()) } else { Ok(frame) });
         }
     };
@@ -289,9 +294,9 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
     client.fail();
 }
 
-/// Writes frames as they are queued, all that wait in one write. Tasks that are ready at the same time queue theirs first, so that
-/// one datagram carries what they all say.
-async fn pump(mut stream: quinn::SendStream, mut queue: mpsc::Receiver<Outgoing>) {
+/// Writes queued frames in batches. It yields before each write, so that other ready tasks can add their frames to the
+/// same datagram.
+async fn pump/*=>write_frames*/(mut stream: quinn::SendStream, mut queue: mpsc::Receiver<Outgoing>) {
     let mut batch = Vec::with_capacity(BATCH_FRAMES);
     let mut chunks = Vec::new();
     while queue.recv_many(&mut batch, BATCH_FRAMES).await > 0 {
@@ -305,14 +310,14 @@ async fn pump(mut stream: quinn::SendStream, mut queue: mpsc::Receiver<Outgoing>
         if stream.write_all_chunks(&mut chunks).await.is_err() {
             return;
         }
-        // Only now is there room for more.
+        // Dropping the frames releases their permits, which must not happen before the write.
         batch.clear();
         chunks.clear();
     }
     let _ = stream.finish();
 }
 
-fn join(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
+fn join/*=>encode_frames*/(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
     let mut joined = BytesMut::with_capacity(batch.len() * (4 + HEAD_BYTES));
     for out in batch {
         let taken = |claim: &Arc<AtomicU8>| {
@@ -339,8 +344,8 @@ fn join(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
     }
 }
 
-/// Answers a peer's requests on one lane. The door is called in the order of arrival, on this task; only
-/// the futures that it returns run elsewhere, if they do more than wait.
+/// Serves a peer's requests on one lane. The handler is called in arrival order on this task. Its futures run on their
+/// own tasks, except on lanes whose requests mostly wait.
 pub(super) async fn serve(
     inner: Arc<Inner>,
     link: Arc<Link>,
@@ -351,11 +356,11 @@ pub(super) async fn serve(
     if matches!(lane, Lane::Raft | Lane::Publish | Lane::Call) {
         return inline::serve(inner, link, lane, send, receive).await;
     }
-    let Some(door) = inner.door().await else { return };
+    let Some(handler) = inner.door().await else { return };
     let (answers, queue) = mpsc::channel(ANSWERING_MAX);
     inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(pump(send, queue)));
     let from = link.peer.id;
-    let room = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
+    let capacity = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let reason = loop {
         let mut frame = match reader.next().await {
@@ -371,14 +376,14 @@ pub(super) async fn serve(
         if flags & FLAG_CANCEL != 0 {
             continue;
         }
-        let Ok(room) = room.clone().acquire_many_owned(cost).await else { return };
-        let answer = door.request(from, lane, frame);
+        let Ok(permit) = capacity.clone().acquire_many_owned(cost).await else { return };
+        let answer = handler.request(from, lane, frame);
         let answers = answers.clone();
         let activity = link.activity.clone();
         let answering = async move {
             let answered = answer.await;
-            // The link may be gone: then nobody waits for this answer.
-            let _ = answers.send(outgoing(number, answered, lane, Some(room))).await;
+            // If the link is lost, the response is discarded.
+            let _ = answers.send(outgoing(number, answered, lane, Some(permit))).await;
             drop(activity);
         };
         inner.tasks.spawn_on(lane.workers(), "link request", answering);
@@ -386,7 +391,7 @@ pub(super) async fn serve(
     inner.broken_stream(from, lane, &reason);
 }
 
-fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, room: Option<OwnedSemaphorePermit>) -> Outgoing {
+fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, permit: Option<OwnedSemaphorePermit>) -> Outgoing {
     let (flags, parts) = match answered {
         Ok(parts) => (0, parts),
         Err(reason) => (FLAG_REFUSED, vec![reason.into()]),
@@ -394,9 +399,9 @@ fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, room: Opti
     let bytes = parts.iter().map(Bytes::len).sum();
     if bytes > lane.frame_bytes_max() {
         let reason = format!("the response of {bytes} bytes is over the limit of {}", lane.frame_bytes_max());
-        return outgoing(number, Err(reason), lane, room);
+        return outgoing(number, Err(reason), lane, permit);
     }
-    Outgoing { number, flags, parts, bytes, claim: None, _room: room, _queued: None }
+    Outgoing { number, flags, parts, bytes, claim: None, _room: permit, _queued: None }
 }
 
 #[cfg(test)]

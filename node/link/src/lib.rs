@@ -1,7 +1,28 @@
-//! Links: the QUIC connections that carry all traffic between nodes, always with mutual TLS.
+//! Links: the QUIC connections that carry all traffic between nodes, always with mutual TLS, and failure detection on
+//! them.
 //!
-//! A link carries several traffic classes (`Lane`). Small requests of a class share one long-lived ordered stream per direction, and
-//! all that are queued at one wake-up leave in one flush. Bulk transfers and deliveries open their own streams.
+//! [`Links`] dials and accepts connections and sends requests. An [`InboundHandler`] serves the peers' requests. A link
+//! carries several traffic classes ([`Lane`]). Small requests of a class share one long-lived ordered stream per
+//! direction, and all that are queued at one wake-up leave in one write. Bulk transfers and deliveries open their own
+//! streams. Deliveries and calls run on the client workers, and everything else on the first Raft thread.
+//!
+//! A connection starts with a Hello in each direction. A peer is rejected if its name differs from its certificate, if
+//! it belongs to another cluster, if a running node has the same name or ID (`duplicates`), or if it runs on an old
+//! copy of its data directory (`starts`). Links are redialled until the peer is forgotten, except those with edge
+//! nodes, which exist only on demand.
+//!
+//! Each peer has a status ([`Verdict`]): up, suspect or dead. `weft_cluster::link` derives it from traffic and pings. A
+//! TCP liveness connection (`tripwire`) triggers a probe as soon as the peer's process exits.
+//!
+//! # Invariants
+//!
+//! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
+//!   dialled.
+//! - On one link, the requests of a lane reach the handler in the order in which they were first polled.
+//! - [`LinkError::NotSent`] guarantees that no byte of the request left this node. After `Lost` or `Deadline` it may
+//!   have run.
+//! - Frames, queues and requests in progress are bounded per peer and lane. A protocol violation closes only its
+//!   stream.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +54,7 @@ mod hello;
 mod lane;
 mod metrics;
 mod mtu;
-mod namesake;
+mod namesake/*=>duplicates*/;
 mod peers;
 mod serve;
 mod starts;
@@ -50,49 +71,49 @@ use peers::{Table, code};
 pub use starts::{StartHistory, StartStore, Starts};
 pub use weft_cluster::link::Verdict;
 
-/// The first byte of a bidirectional stream; the lane follows.
+/// Stream kind: the Hello exchange. A bidirectional stream starts with one byte for its kind and one for its lane.
 const KIND_HELLO: u8 = 0;
-/// Requests of a lane, many at a time.
+/// Stream kind: multiplexed requests of a lane.
 const KIND_REQUESTS: u8 = 1;
-/// A stream of its own.
+/// Stream kind: a dedicated [`LinkStream`].
 const KIND_STREAM: u8 = 2;
 /// The largest SWIM packet.
 const GOSSIP_BYTES_MAX: usize = 64 * 1024;
 /// How long `open` and `gossip` wait for a link that is not up.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the goodbye of `close` may take.
+/// How long `close` waits for the close notifications to be sent.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What this node says of itself in its Hello, and the secret of its data folder.
+/// This node's identity, as announced in its Hello, and its data directory's secret.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub struct Me/*=>LocalNode*/ {
     /// Store id.
     pub id: NodeId,
-    /// Its name; must be the name in its certificate.
+    /// The node's name, which must match its certificate.
     pub name: String,
-    /// Its zone; may be empty.
+    /// The node's zone. May be empty.
     pub zone: String,
-    /// Grows at each start.
+    /// Incremented at each start.
     pub generation: Generation,
-    /// Drawn at each start; 0: not told.
+    /// A random ID of this start, or 0 if there is none.
     pub start: u64,
     /// `storage::Identity::secret`, for stable QUIC reset keys.
     pub secret: [u8; 32],
-    /// The cluster; 0 while the node is empty. `Links::join` sets it later.
+    /// The cluster ID, or 0 until the node has joined one. `Links::join` sets it later.
     pub cluster: u64,
-    /// Where clients reach it, host:port.
+    /// The address for clients, as host:port.
     pub client_address: String,
-    /// Where links reach it, as others see it. Port 0: the bound port.
+    /// The advertised address for peers. Port 0 means the bound port.
     pub peer_address: SocketAddr,
     /// The binary's version.
     pub version: String,
-    /// The highest feature level it speaks.
+    /// The highest supported feature level.
     pub level_max: u32,
-    /// It is an edge node, and holds no replicas: its links are there on demand.
+    /// Whether this is an edge node, which holds no replicas and opens links only on demand.
     pub edge: bool,
 }
 
-/// What a stream carries; also its priority, first to last.
+/// The traffic class of a stream, in order of decreasing priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Hello, pings, bootstrap, failover, forwarded registry commands: `internal.v1.ControlRequest`.
@@ -111,7 +132,7 @@ pub enum Lane {
     Bulk = 6,
 }
 
-/// The node at the other end, as its Hello and its certificate say.
+/// The node at the other end of a link, according to its Hello and certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Store id.
@@ -120,42 +141,41 @@ pub struct Peer {
     pub name: String,
     /// Its zone.
     pub zone: String,
-    /// Grows at each of its starts.
+    /// Incremented at each of the peer's starts.
     pub generation: Generation,
-    /// Drawn at its start; 0: not told.
+    /// The random ID of the peer's current start, or 0 if it sent none.
     pub start: u64,
     /// The starts that its data directory has been through.
     pub lineage: Arc<Lineage>,
-    /// Where clients reach it, host:port.
+    /// The address for clients, as host:port.
     pub client_address: String,
-    /// Where links reach it.
+    /// The address for peers.
     pub peer_address: SocketAddr,
-    /// It is an edge node: links with it are there on demand.
+    /// Whether the peer is an edge node, with which links exist only on demand.
     pub edge: bool,
-    /// The newest link protocol that both speak.
+    /// The newest link protocol version that both nodes support.
     pub protocol: u32,
 }
 
 impl Peer {
-    /// Its present start.
-    fn begun(&self) -> Start {
+    fn begun/*=>current_start*/(&self) -> Start {
         Start { generation: self.generation, id: self.start }
     }
 }
 
-/// Why a request over a link has no answer.
+/// The reason why a request over a link got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// Not a byte of it has left this node: it may be sent again, here or elsewhere.
+    /// No byte of the request left this node, so it is safe to retry on any node.
     #[error("no link to {0}")]
     NotSent(NodeId),
-    /// It may or may not have been acted on.
+    /// The link was lost. The request may or may not have been executed.
     #[error("the link to {0} was lost before the response")]
     Lost(NodeId),
-    /// It may or may not be acted on yet.
+    /// The deadline passed. The request may have been executed, or may still be.
     #[error("the request to {0} timed out")]
     Deadline(NodeId),
-    /// The peer's door refused it before acting on it.
+    /// The peer rejected the request without executing it.
     #[error("{0} rejected the request: {1}")]
     Refused(NodeId, String),
     /// A frame over the lane's limit.
@@ -168,34 +188,36 @@ pub enum LinkError {
     },
 }
 
-/// Verdicts of all peers ever met, by node.
+/// The status of each peer that has been connected, with the generation that it applies to.
 pub type Verdicts = BTreeMap<NodeId, (Generation, Verdict)>;
 
-/// Told of each verdict that is news, and why, before others see it: "it answered no ping". Must not block, nor ask for verdicts.
-pub type OnVerdict = Arc<dyn Fn(&Peer, Verdict, &str) + Send + Sync>;
+/// Called with each status change and its reason, such as "it did not respond to pings", before watchers see the
+/// change. Must not block or read the verdicts, whose lock is held.
+pub type OnVerdict/*=>VerdictCallback*/ = Arc<dyn Fn(&Peer, Verdict, &str) + Send + Sync>;
 
-/// Says where a node is with which there are links on demand; `None`: it is none, or not known. Must not block.
-pub type Locate = Arc<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
+/// Looks up the address of a node that is linked on demand. Returns `None` for unknown nodes and for nodes with
+/// permanent links. Must not block.
+pub type Locate/*=>AddressLookup*/ = Arc<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
 
 /// One frame as parts, so that headers and payloads are joined without a copy.
-pub type Parts = Vec<Bytes>;
+pub type Parts/*=>FrameParts*/ = Vec<Bytes>;
 
-/// A bidirectional stream of its own, as length-delimited frames.
+/// A dedicated bidirectional stream of length-delimited frames.
 pub struct LinkStream {
-    /// Sends frames; each is at most `FRAME_BYTES_MAX`.
+    /// Sends frames of at most `Lane::frame_bytes_max` bytes.
     pub send: FrameSender,
     /// Receives frames.
     pub receive: FrameReceiver,
 }
 
-/// Takes what peers send. It may answer slowly without holding up others: requests run as tasks of their own, save those of the
-/// Raft, publish and call lanes, which mostly wait, and share one task per peer and lane.
-pub trait Inbound: Send + Sync + 'static {
-    /// A request of a lane; the answer goes back as one frame. `Err` becomes `LinkError::Refused`.
+/// Handles requests, streams and gossip from peers. A slow response does not delay others. Each request runs as its own
+/// task, except on the Raft, publish and call lanes, whose requests mostly wait and share one task per peer and lane.
+pub trait Inbound/*=>InboundHandler*/: Send + Sync + 'static {
+    /// Handles a request. The response is sent as one frame. `Err` becomes `LinkError::Refused` at the sender.
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>>;
-    /// A stream of its own; ends when the future does.
+    /// Serves a dedicated stream, which ends when the future does.
     fn stream(&self, from: NodeId, lane: Lane, stream: LinkStream) -> BoxFuture<'static, ()>;
-    /// A SWIM packet. Must not block.
+    /// Handles a SWIM packet. Must not block.
     fn gossip(&self, from: SocketAddr, packet: Bytes);
 }
 
@@ -220,7 +242,7 @@ impl Lane {
         Lane::COUNT as i32 - self as i32
     }
 
-    /// Who carries it: what clients cause must not hold up what nodes wait for.
+    /// The threads that serve the lane. Client traffic must not delay the messages that nodes wait for.
     fn workers(self) -> Workers {
         match self {
             Lane::Deliver | Lane::Call => Workers::Clients,
@@ -239,7 +261,7 @@ impl Lane {
     }
 }
 
-/// What all tasks of the links share.
+/// The state shared by all link tasks.
 struct Inner {
     host: Arc<dyn Host>,
     config: LinkConfig,
@@ -251,18 +273,18 @@ struct Inner {
     tasks: Tasks,
     metrics: Metrics,
     clock: clock::Clock,
-    namesake: namesake::Namesake,
+    namesake/*=>duplicates*/: namesake::Namesake,
     ledger: starts::Ledger,
     table: Mutex<Table>,
     verdicts: watch::Sender<Arc<Verdicts>>,
     on_verdict: OnceLock<OnVerdict>,
     locate: OnceLock<Locate>,
-    door: watch::Sender<Option<Arc<dyn Inbound>>>,
+    door/*=>handler*/: watch::Sender<Option<Arc<dyn Inbound>>>,
     rng: Mutex<SeededRng>,
     reasons: Mutex<BTreeSet<String>>,
-    /// The last node of another cluster that was dialled, and what was said.
+    /// The address and rejection reason of the last dialled node that belongs to another cluster.
     foreign: Mutex<Option<String>>,
-    /// `close` was called: the endpoint ends, and that is no fault.
+    /// Cancelled by `close`, so that the end of the endpoint is not treated as a failure.
     closing: CancellationToken,
 }
 
@@ -270,8 +292,8 @@ impl Links {
     /// Binds `bind` (UDP for QUIC and TCP for the tripwire, the same port) and starts accepting.
     ///
     /// # Errors
-    /// A setting out of range, a certificate that does not fit the key or the name, an address in use:
-    /// one sentence that names it.
+    /// Fails if a setting is out of range, if the certificate does not match the key or the name, or if the address is
+    /// in use.
     pub async fn start(
         host: Arc<dyn Host>,
         config: LinkConfig,
@@ -345,7 +367,7 @@ impl Links {
         &self.inner.me
     }
 
-    /// The node has joined a cluster: from now on nodes of others are refused.
+    /// Sets the cluster ID. Nodes of other clusters are disconnected and rejected from then on.
     pub fn join(&self, cluster: u64) {
         self.inner.cluster.store(cluster, Ordering::Release);
         let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();
@@ -361,55 +383,58 @@ impl Links {
         self.inner.metrics.register(registry);
     }
 
-    /// Tells all peers that this node stops, closes all links and waits until that is sent (at most 1 s).
+    /// Notifies all peers that this node is stopping and closes all links. Waits up to 1 s for the notifications to be
+    /// sent.
     pub async fn close(&self) {
         self.inner.closing.cancel();
         self.inner.endpoint.close(code::STOPPING, b"the node is shutting down");
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.inner.endpoint.wait_idle()).await;
     }
 
-    /// Tells where a node is, so that a link can be opened and kept up.
-    pub fn learn(&self, node: NodeId, at: SocketAddr) {
+    /// Records a node's address, so that a link to it is opened and maintained. An edge node opens it only on demand.
+    pub fn learn/*=>learn_address*/(&self, node: NodeId, at: SocketAddr) {
         self.inner.learn(node, at, self.inner.me.edge);
     }
 
-    /// Has links opened when something is to be sent to a node that `locate` knows, and closed when they are not used. Only the
-    /// first call counts.
+    /// Enables links on demand: a link to a node that `locate` knows is opened when needed and closed when unused. Only
+    /// the first call has an effect.
     pub fn open_on_demand(&self, locate: Locate) {
         let _ = self.inner.locate.set(locate);
     }
 
-    /// Opens a link to an address whose node is not known yet (a seed) and says who answered.
+    /// Opens a link to an address whose node is not known yet, such as a seed, and returns the peer.
     ///
     /// # Errors
-    /// `NotSent(NodeId(0))`: nobody answered. `Refused`: one of the two refuses the other.
+    /// `NotSent(NodeId(0))` if no node responded, or `Refused` if either node rejects the other.
     pub async fn dial(&self, at: SocketAddr) -> Result<Peer, LinkError> {
         Ok(dial::dial(&self.inner, at).await?)
     }
 
-    /// Drops what is known of a node and closes its link.
+    /// Forgets a node and closes its link.
     pub fn forget(&self, node: NodeId) {
         self.inner.forget(node);
     }
 
-    /// Sends one request and waits for its answer. Opens the link if its address is known.
+    /// Sends one request and waits for its response. Opens the link if the peer's address is known.
     ///
-    /// Requests to one peer and lane leave in the order in which they were first polled. While the link or its
-    /// queue has no room, the request waits, at most for `timeout`. A peer that is dead is not waited for.
+    /// Requests to one peer and lane are sent in the order in which they were first polled. If there is no link or the
+    /// queue is full, the request waits for at most `timeout`. It fails immediately if the peer is dead.
     ///
     /// # Errors
-    /// See `LinkError`; `NotSent` is said only if no byte has left this node.
+    /// See [`LinkError`]. `NotSent` is returned only if no byte has left this node.
     pub async fn request(&self, to: NodeId, lane: Lane, body: Parts, timeout: Duration) -> Result<Bytes, LinkError> {
         let deadline = tokio::time::Instant::now() + timeout;
         self.request_by(to, lane, body, deadline, Some(deadline)).await
     }
 
-    /// Like `request`; waits for the link and for room until `sent_by`, and for the answer until `deadline`, if there
-    /// is one. Dropped before the answer, a request on the call lane is cancelled at the peer. While the peer has 4,096 of those or
-    /// 64 MiB to answer, more wait here as for their answer, and `sent_by` is put off by that time.
+    /// Like `request`, but waits for the link and for queue capacity until `sent_by`, and for the response until
+    /// `deadline`, if any.
+    ///
+    /// A request on the call lane is cancelled at the peer if this future is dropped. While the peer has 4,096 calls or
+    /// 64 MiB in progress, further calls wait here until `deadline`, and `sent_by` is extended by that wait.
     ///
     /// # Errors
-    /// As those of `request`.
+    /// See `request`.
     pub async fn request_by(
         &self,
         to: NodeId,
@@ -455,10 +480,10 @@ impl Links {
         result
     }
 
-    /// Opens a stream of its own; waits up to 2 s for a link, unless the peer is dead.
+    /// Opens a dedicated stream. Waits up to 2 s for a link, unless the peer is dead.
     ///
     /// # Errors
-    /// `NotSent`: there is no link.
+    /// `NotSent` if there is no link.
     pub async fn open(&self, to: NodeId, lane: Lane) -> Result<LinkStream, LinkError> {
         let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
         let opened = tokio::time::timeout(OPEN_TIMEOUT, async {
@@ -481,13 +506,13 @@ impl Links {
         slots.iter().filter_map(|slot| slot.current()).map(|link| link.peer.clone()).collect()
     }
 
-    /// The newest link protocol that this node and a peer both speak; `None` without a link.
+    /// The newest link protocol version that both this node and a peer support, or `None` if there is no link.
     pub fn protocol_with(&self, node: NodeId) -> Option<u32> {
         Some(self.inner.slot(node)?.current()?.peer.protocol)
     }
 
-    /// Peers that this node has dialled in vain for longer than `least`, and why the last dial failed.
-    pub fn missing(&self, least: Duration) -> Vec<(NodeId, String)> {
+    /// Returns the peers whose dials have been failing for at least `least`, each with the last error.
+    pub fn missing/*=>unreachable_peers*/(&self, least: Duration) -> Vec<(NodeId, String)> {
         let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();
         let of = |slot: Arc<peers::Slot>| {
             let missing = slot.missing.lock().clone();
@@ -496,18 +521,19 @@ impl Links {
         slots.into_iter().filter(|slot| slot.current().is_none()).filter_map(of).collect()
     }
 
-    /// The verdicts, published on change.
+    /// Watches the status of all peers.
     pub fn verdicts(&self) -> watch::Receiver<Arc<Verdicts>> {
         self.inner.verdicts.subscribe()
     }
 
-    /// Has each new verdict told with its reason. Only the first call counts.
-    pub fn tell_verdicts(&self, to: OnVerdict) {
-        let _ = self.inner.on_verdict.set(to);
+    /// Sets the callback for status changes. Only the first call has an effect.
+    pub fn tell_verdicts/*=>set_verdict_callback*/(&self, callback: OnVerdict) {
+        let _ = self.inner.on_verdict.set(callback);
     }
 
-    /// Resolves when peers have refused this node for 10 s because another of its name answers them; with what they say.
-    pub async fn doubled(&self) -> String {
+    /// Resolves with the reason once peers have rejected this node for 10 s because another running node has its name
+    /// or ID.
+    pub async fn doubled/*=>wait_until_duplicate*/(&self) -> String {
         self.inner.namesake.stays().await
     }
 
@@ -518,29 +544,29 @@ impl Links {
     }
 
     /// Adopts the starts that the registry records, and closes links to peers that contradict them.
-    pub fn met(&self, starts: impl IntoIterator<Item = (NodeId, Start)>) {
+    pub fn met/*=>adopt_starts*/(&self, starts: impl IntoIterator<Item = (NodeId, Start)>) {
         self.inner.met(starts);
     }
 
-    /// Resolves when a peer refuses this node because it has met a newer start of it: this node's folder is an old copy.
-    pub async fn outdated(&self) -> String {
+    /// Resolves with the reason once a peer rejects this node because its data directory is an old copy.
+    pub async fn outdated/*=>wait_until_outdated*/(&self) -> String {
         self.inner.ledger.is_over().await
     }
 
-    /// A node that was dialled and is of another cluster than this one, if there was any, and which.
-    pub fn foreign(&self) -> Option<String> {
+    /// Describes the last dialled node that belongs to another cluster, if any.
+    pub fn foreign/*=>foreign_peer*/(&self) -> Option<String> {
         self.inner.foreign.lock().clone()
     }
 
-    /// A peer says that `node` is dead: ask it at once (three pings 20 ms apart) instead of waiting.
+    /// Probes `node` immediately with three pings, 20 ms apart, for example because a peer reported it dead.
     pub fn probe(&self, node: NodeId) {
         if let Some(link) = self.inner.slot(node).and_then(|slot| slot.current()) {
             link.probe.notify_one();
         }
     }
 
-    /// Sets the door for what peers send. Requests that come before it is set wait for it.
-    pub fn serve(&self, inbound: Arc<dyn Inbound>) {
+    /// Sets the handler for peers' requests. Requests that arrive earlier wait for it.
+    pub fn serve/*=>set_handler*/(&self, inbound: Arc<dyn Inbound>) {
         self.inner.door.send_replace(Some(inbound));
     }
 }
@@ -550,13 +576,13 @@ impl Inner {
         self.cluster.load(Ordering::Acquire)
     }
 
-    /// The door, once it is set.
-    async fn door(&self) -> Option<Arc<dyn Inbound>> {
-        let mut door = self.door.subscribe();
-        door.wait_for(Option::is_some).await.ok()?.clone()
+    /// Waits until the handler is set, and returns it.
+    async fn door/*=>handler*/(&self) -> Option<Arc<dyn Inbound>> {
+        let mut handler = self.door.subscribe();
+        handler.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// A peer broke the rules on a stream, which is closed.
+    /// Logs and counts a protocol violation on a stream, which the caller closes.
     fn broken_stream(&self, peer: NodeId, lane: Lane, reason: &str) {
         let name = self.slot(peer).and_then(|slot| slot.current()).map(|link| link.label());
         let label = name.unwrap_or(metrics::PeerLabel { peer: peer.to_string() });
@@ -565,7 +591,7 @@ impl Inner {
     }
 }
 
-/// Opens a stream and writes its head, without which the peer would not see it.
+/// Opens a stream and writes its kind and lane. QUIC does not show a stream to the peer until it carries data.
 async fn open_stream(
     connection: &quinn::Connection,
     kind: u8,

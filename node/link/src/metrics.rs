@@ -1,4 +1,4 @@
-//! What the links count.
+//! Link metrics.
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
@@ -10,13 +10,13 @@ use prometheus_client::registry::Registry;
 use weft_cluster::ids::Millis;
 use weft_tls::{Certificate, CertificateMetrics};
 
-/// The peer's node name: as many values as the cluster has nodes.
+/// The peer's node name, so the label has one value per node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct PeerLabel {
     pub(super) peer: String,
 }
 
-/// An authority's id: one value, two while nodes go over to another.
+/// A CA's ID. The label has one value, or two during a CA rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct AuthorityLabel {
     authority: String,
@@ -28,7 +28,7 @@ pub(super) type PerPeer = Family<PeerLabel, Counter>;
 #[derive(Clone, Default)]
 pub(super) struct Metrics {
     pub(super) rtt_seconds: Family<PeerLabel, Gauge<f64, AtomicU64>>,
-    /// The peer's wall clock, seen from this node's.
+    /// How far the peer's wall clock is ahead of this node's.
     pub(super) clock_ahead_seconds: Family<PeerLabel, Gauge<f64, AtomicU64>>,
     pub(super) sent_bytes: PerPeer,
     pub(super) received_bytes: PerPeer,
@@ -45,7 +45,7 @@ pub(super) struct Metrics {
     pub(super) requests_late: PerPeer,
     pub(super) streams_broken: PerPeer,
     pub(super) calls_held: Counter,
-    /// Log times for which this node's wall clock was not good enough.
+    /// Log times for which the voters' median replaced this node's wall clock.
     pub(super) clock_refused: Counter,
     pub(super) refused: Counter,
     pub(super) handshakes_over_limit: Counter,
@@ -193,8 +193,8 @@ impl Metrics {
         );
     }
 
-    /// Tells which authorities are believed now, and which of them has signed this node's certificate.
-    pub(super) fn tell_authorities(&self, certificate: &Certificate, now: Millis) {
+    /// Reports which CAs are trusted, and which of them signed this node's certificate.
+    pub(super) fn tell_authorities/*=>set_authorities*/(&self, certificate: &Certificate, now: Millis) {
         self.authority.clear();
         for (authority, is_own) in certificate.authorities(now) {
             self.authority.get_or_create(&AuthorityLabel { authority }).set(if is_own { 2 } else { 1 });

@@ -1,18 +1,18 @@
-//! Two nodes with one name, or one data folder: how the one that the others refuse comes to know.
+//! Lets a node detect that peers reject it because another node has the same name or data directory.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a node is refused for its name's sake before it is sure. One that has lost its folder comes back as another of
-/// its own name, and is taken once its old self is known to be dead.
+/// How long rejections must continue before this node concludes that it is a duplicate. A node that lost its data
+/// directory returns with a new ID and its old name, and is accepted once the old ID is declared dead.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Refusals further apart than this have nothing to do with each other. Longer than any pause between two dials.
+/// Rejections further apart than this are unrelated. It is longer than any pause between two dials.
 const GAP: Duration = Duration::from_secs(9);
 
-/// Refusals by peers that have a link to another node of this one's name.
-pub(super) struct Namesake {
+/// Tracks rejections by peers that have a link to another node with this node's name or ID.
+pub(super) struct Namesake/*=>DuplicateDetector*/ {
     refusals: watch::Sender<Option<Refusals>>,
 }
 
@@ -27,7 +27,7 @@ impl Namesake {
         Namesake { refusals: watch::Sender::new(None) }
     }
 
-    /// A peer has refused this node, or closed its link.
+    /// Records that a peer rejected this node, or closed its link, as a duplicate.
     pub(super) fn refused(&self, reason: &str) {
         self.refused_at(Instant::now(), reason);
     }
@@ -39,14 +39,14 @@ impl Namesake {
         });
     }
 
-    /// Whether no refusal has been counted.
+    /// Whether no rejection has been recorded.
     #[cfg(test)]
     pub(super) fn is_quiet(&self) -> bool {
         self.refusals.borrow().is_none()
     }
 
-    /// Resolves when this has gone on for so long that the other is there to stay; with what was said last.
-    pub(super) async fn stays(&self) -> String {
+    /// Resolves with the latest reason once rejections have continued for `TIMEOUT`.
+    pub(super) async fn stays/*=>confirmed*/(&self) -> String {
         let mut refusals = self.refusals.subscribe();
         let sure = |refusals: &Option<Refusals>| {
             refusals.as_ref().is_some_and(|refusals| refusals.last - refusals.first >= TIMEOUT)
@@ -63,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_that_go_on_are_told_apart_from_those_of_a_restart() {
-        let namesake = Namesake::new();
+    fn distinguishes_persistent_rejections_from_a_restart() {
+        let detector = Namesake::new();
         let start = Instant::now();
         for (second, sure) in [(0, false), (1, false), (3, false), (6, false), (26, false), (34, false), (36, true)] {
-            namesake.refused_at(start + Duration::from_secs(second), "another answers");
-            assert_eq!(namesake.stays().now_or_never().is_some(), sure, "after {second} s");
+            detector.refused_at(start + Duration::from_secs(second), "another answers");
+            assert_eq!(detector.stays().now_or_never().is_some(), sure, "after {second} s");
         }
-        assert_eq!(namesake.stays().now_or_never().as_deref(), Some("another answers"));
+        assert_eq!(detector.stays().now_or_never().as_deref(), Some("another answers"));
     }
 }

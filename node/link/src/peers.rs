@@ -1,4 +1,4 @@
-//! Which peers are known, which link to each is in use, and what is thought of them.
+//! The table of known peers, with each one's current link and status.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -17,32 +17,32 @@ use super::lane::LaneClient;
 use super::metrics::PeerLabel;
 use super::{Inner, Lane, LinkError, Parts, Peer, Verdict, lane};
 
-/// Nodes remembered at most: far more than a cluster has.
+/// The maximum number of known peers, far more than a cluster has.
 const PEERS_MAX: usize = 16_384;
-/// Tripwires watched per peer at most.
+/// The maximum number of TCP liveness connections accepted per peer.
 const TRIPWIRES_MAX: usize = 4;
 
-/// Why a link was closed, as the other end reads it.
+/// QUIC application codes that give the peer the reason for closing a link.
 pub(super) mod code {
     use super::VarInt;
 
-    /// The node stops.
+    /// The node is shutting down.
     pub(in super::super) const STOPPING: VarInt = VarInt::from_u32(1);
-    /// The peer is refused; the reason says why.
+    /// The peer is rejected. The close reason has the details.
     pub(in super::super) const REFUSED: VarInt = VarInt::from_u32(2);
-    /// Another link to the same node is in use, and nothing is left on this one.
+    /// The link is retired and idle.
     pub(in super::super) const RETIRED: VarInt = VarInt::from_u32(3);
-    /// A newer generation of the node has come.
+    /// A newer generation of the peer has connected.
     pub(in super::super) const SUPERSEDED: VarInt = VarInt::from_u32(4);
     /// No ping was answered.
     pub(in super::super) const DEAD: VarInt = VarInt::from_u32(5);
-    /// The node is no longer part of the cluster.
+    /// The peer was removed from the cluster.
     pub(in super::super) const FORGOTTEN: VarInt = VarInt::from_u32(6);
-    /// The peer is refused: a node of its name is there and answers. The reason says which.
-    pub(in super::super) const NAMESAKE: VarInt = VarInt::from_u32(7);
-    /// The peer is refused: a newer start of it is known. The reason says which.
+    /// The peer is rejected, because a running node has the same name or ID.
+    pub(in super::super) const NAMESAKE/*=>DUPLICATE*/: VarInt = VarInt::from_u32(7);
+    /// The peer is rejected, because it runs on an old copy of its data directory.
     pub(in super::super) const OLD: VarInt = VarInt::from_u32(8);
-    /// The peer is refused: its folder is of another cluster. The reason says of which.
+    /// The peer is rejected, because it belongs to another cluster.
     pub(in super::super) const FOREIGN: VarInt = VarInt::from_u32(9);
 }
 
@@ -50,25 +50,26 @@ pub(super) mod code {
 pub(super) struct Link {
     pub(super) connection: Connection,
     pub(super) peer: Peer,
-    /// The peer's cluster when the link came up; 0 while it was empty.
+    /// The peer's cluster ID when the link was opened, or 0 if it had none.
     pub(super) cluster: u64,
     /// When the handshake completed.
     pub(super) opened_at: Instant,
     /// Whether this node dialled it.
     pub(super) dialled: bool,
-    /// One of the two is an edge node: it ends when it is not used.
+    /// Whether either node is an edge node, in which case the link is closed when unused.
     pub(super) on_demand: bool,
-    /// It is out of use, mostly for another link to the peer, and ends when nothing runs on it any more.
+    /// Whether the link takes no new requests, usually because another link to the peer replaced it. It is closed once
+    /// idle.
     pub(super) retired: AtomicBool,
-    /// It is not used any more at either end, and never will be.
-    pub(super) aside: AtomicBool,
-    /// Wakes the watch for a probe.
+    /// Whether an on-demand link is being closed by both ends. Unlike other retired links, it is never used again.
+    pub(super) aside/*=>draining*/: AtomicBool,
+    /// Wakes the link's task to start a probe.
     pub(super) probe: Notify,
-    /// One count for each request and stream that runs on the link, and one for the link itself.
+    /// Each request and stream in progress holds a clone, so the reference count is their number plus one.
     pub(super) activity: Arc<()>,
-    /// The same of the registry's watches: they only listen.
+    /// Like `activity`, for registry watches, which only listen.
     watches: Arc<()>,
-    /// Counts the requests sent, so that none has to look it up.
+    /// The peer's request counter, cached to avoid a lookup per request.
     pub(super) requests: Counter,
     lanes: Mutex<BTreeMap<Lane, Arc<LaneClient>>>,
 }
@@ -101,17 +102,17 @@ impl Link {
         self.connection.close_reason().is_some()
     }
 
-    /// What a stream of a lane holds while it runs.
-    pub(super) fn stream_runs(&self, lane: Lane) -> Arc<()> {
+    /// Returns the token that a stream of `lane` holds while it is open.
+    pub(super) fn stream_runs/*=>stream_token*/(&self, lane: Lane) -> Arc<()> {
         if lane == Lane::Control { self.watches.clone() } else { self.activity.clone() }
     }
 
-    /// Nothing runs on it.
+    /// Whether the link has no requests, streams or watches.
     pub(super) fn is_idle(&self) -> bool {
         self.is_calm() && Arc::strong_count(&self.watches) == 1
     }
 
-    /// Nothing runs on it that waits for the peer.
+    /// Whether the link has no requests or streams, except for registry watches.
     pub(super) fn is_calm(&self) -> bool {
         Arc::strong_count(&self.activity) == 1
     }
@@ -126,35 +127,35 @@ impl Link {
         client
     }
 
-    /// The smaller node id's dial is kept, so that both ends choose the same link.
+    /// Whether the node with the lower ID dialled this link. Both ends prefer that link, so they choose the same one.
     fn preferred(&self, me: NodeId) -> bool {
         self.dialled == (me < self.peer.id)
     }
 }
 
-/// What is known of one peer.
-pub(super) struct Slot {
+/// The state of one peer.
+pub(super) struct Slot/*=>PeerSlot*/ {
     pub(super) id: NodeId,
     pub(super) address: Mutex<SocketAddr>,
-    /// Its link is there while it is used, and not kept up.
+    /// Whether the link is opened only when needed, rather than maintained.
     on_demand: AtomicBool,
-    /// Somebody has asked for a link on demand, or it is being dialled.
+    /// Whether a request needs the on-demand link, or it is being dialled.
     pub(super) wanted: AtomicBool,
     /// The link in use.
     pub(super) link: watch::Sender<Option<Arc<Link>>>,
-    /// Open links that are not in use any more.
+    /// Open links that take no new requests.
     retired: Mutex<Vec<Arc<Link>>>,
-    /// No link, and the verdict is dead: nothing waits for a link to come.
+    /// Whether the peer is dead, in which case requests do not wait for a link.
     pub(super) dead: AtomicBool,
-    /// The last dial on demand was in vain: nothing waits either.
-    pub(super) in_vain: AtomicBool,
-    /// Since when dials have given no link, and why the last one did not.
-    pub(super) missing: Mutex<Option<(Instant, String)>>,
+    /// Whether the last on-demand dial failed, in which case requests do not wait either.
+    pub(super) in_vain/*=>dial_failed*/: AtomicBool,
+    /// When dials started failing, and the last error.
+    pub(super) missing/*=>failing_since*/: Mutex<Option<(Instant, String)>>,
     /// Wakes the dialler before its pause is over.
     pub(super) wake: Notify,
     pub(super) forgotten: CancellationToken,
     pub(super) tripwires: Arc<Semaphore>,
-    /// One request at a time waits for a link and for room, per lane: so they stay in order.
+    /// Per lane, only one request at a time waits for a link and for queue capacity, which preserves their order.
     gates: [Semaphore; Lane::COUNT],
     pub(super) calls: lane::CallWindow,
 }
@@ -187,15 +188,15 @@ impl Slot {
         self.on_demand.load(Ordering::Acquire)
     }
 
-    /// Has a link on demand dialled.
+    /// Requests a dial, if the link is on demand.
     pub(super) fn want(&self) {
         if self.is_on_demand() && !self.wanted.swap(true, Ordering::AcqRel) {
             self.wake.notify_one();
         }
     }
 
-    /// A link on demand is not used any more: what comes next gets another one.
-    pub(super) fn set_aside(&self, link: &Link) {
+    /// Permanently retires an on-demand link. Later requests use another link.
+    pub(super) fn set_aside/*=>drain*/(&self, link: &Link) {
         link.aside.store(true, Ordering::Release);
         self.link.send_if_modified(|current| match current.take() {
             Some(used) if std::ptr::eq(Arc::as_ptr(&used), link) => {
@@ -217,10 +218,11 @@ impl Slot {
             if let Some(link) = links.borrow_and_update().clone().filter(|link| !link.is_closed()) {
                 return Ok(link);
             }
-            // Before it may be given up: the next one to ask finds a link then, if the peer is back.
+            // Request the dial even if this call fails below, so that the next request finds a link if the peer is
+            // back.
             self.want();
-            let is_away = self.dead.load(Ordering::Acquire) || self.in_vain.load(Ordering::Acquire);
-            if is_away || self.forgotten.is_cancelled() {
+            let is_unreachable = self.dead.load(Ordering::Acquire) || self.in_vain.load(Ordering::Acquire);
+            if is_unreachable || self.forgotten.is_cancelled() {
                 return Err(LinkError::NotSent(self.id));
             }
             tokio::select! {
@@ -230,7 +232,7 @@ impl Slot {
         }
     }
 
-    /// Queues a request on the link in use, after those that came before it.
+    /// Queues a request on the current link, behind all earlier requests.
     pub(super) async fn push(
         &self,
         inner: &Arc<Inner>,
@@ -244,7 +246,7 @@ impl Slot {
             if let Ok(pending) = link.lane(inner, lane).push(body, bytes).await {
                 return Ok((pending, link));
             }
-            // The lane has just ended. If the link has too, its watch will say so.
+            // The lane has just ended. If the link has too, yielding lets its task remove it.
             tokio::task::yield_now().await;
         }
     }
@@ -254,20 +256,20 @@ impl Slot {
 #[derive(Default)]
 pub(super) struct Table {
     pub(super) slots: BTreeMap<NodeId, Arc<Slot>>,
-    /// Who answered last at an address.
+    /// The node that last responded at each address.
     pub(super) at: BTreeMap<SocketAddr, NodeId>,
     /// One dial at a time per address.
     pub(super) dials: BTreeMap<SocketAddr, Arc<Semaphore>>,
 }
 
-/// Why a peer whose certificate is good is refused all the same.
+/// The reason for rejecting a peer that has a valid certificate.
 #[derive(Debug)]
 pub(super) enum Refusal {
-    /// A node of its name is there and answers.
-    Namesake(String),
-    /// It runs on an old copy of its folder.
+    /// A running node has the same name or ID.
+    Namesake/*=>Duplicate*/(String),
+    /// The peer runs on an old copy of its data directory.
     Old(String),
-    /// Its folder is of another cluster.
+    /// The peer belongs to another cluster.
     Foreign(String),
     Other(String),
 }
@@ -279,7 +281,7 @@ impl Refusal {
         reason
     }
 
-    /// What a link that is refused is closed with.
+    /// The code with which the rejected link is closed.
     pub(super) fn code(&self) -> VarInt {
         match self {
             Refusal::Namesake(_) => code::NAMESAKE,
@@ -299,21 +301,21 @@ impl Inner {
         self.table().slots.get(&node).cloned()
     }
 
-    /// The slot of a node that something is to be sent to: made now if links with it are there on demand.
+    /// Returns the slot of a request's destination, creating it if the node is linked on demand.
     pub(super) fn reach(self: &Arc<Self>, node: NodeId) -> Option<Arc<Slot>> {
         self.slot(node).or_else(|| self.learn(node, self.located(node)?, true))
     }
 
-    /// Where a node is with which there are links on demand.
+    /// Looks up the address of a node that is linked on demand.
     pub(super) fn located(&self, node: NodeId) -> Option<SocketAddr> {
         self.locate.get().and_then(|locate| locate(node))
     }
 
-    /// Drops what is known of a peer whose link is there on demand, unless there is one or somebody is about to use it. `name`: its
-    /// name, if there was a link.
-    pub(super) fn let_go(&self, slot: &Arc<Slot>, name: Option<&str>) -> bool {
+    /// Forgets an on-demand peer, unless it has a link or a request is about to use it. Returns whether it did. `name`
+    /// is the peer's name, if it was ever linked.
+    pub(super) fn let_go/*=>evict_if_unused*/(&self, slot: &Arc<Slot>, name: Option<&str>) -> bool {
         let mut table = self.table();
-        // The table holds one, its dialler one: nobody else can have it now.
+        // The table and the dial task hold one reference each. A third means that the slot is in use.
         if Arc::strong_count(slot) > 2 || !slot.is_on_demand() || slot.current().is_some() {
             return false;
         }
@@ -329,7 +331,7 @@ impl Inner {
         true
     }
 
-    /// The open link in use to whoever answered last at `address`.
+    /// The current open link to the node that last responded at `address`.
     pub(super) fn link_at(&self, address: SocketAddr) -> Option<Arc<Link>> {
         let slot = {
             let table = self.table();
@@ -338,8 +340,8 @@ impl Inner {
         slot.current().filter(|link| !link.is_closed())
     }
 
-    /// The slot of a node, made if it is new, at its newest address. `on_demand`: its link is not kept up.
-    pub(super) fn learn(self: &Arc<Self>, node: NodeId, address: SocketAddr, on_demand: bool) -> Option<Arc<Slot>> {
+    /// Returns a node's slot, creating it if necessary, and updates its address and mode.
+    pub(super) fn learn/*=>upsert_slot*/(self: &Arc<Self>, node: NodeId, address: SocketAddr, on_demand: bool) -> Option<Arc<Slot>> {
         if node == self.me.id || node == NodeId(0) {
             return None;
         }
@@ -365,14 +367,15 @@ impl Inner {
         Some(slot)
     }
 
-    /// Puts an accepted link into use, or beside the one in use.
+    /// Makes an accepted link the peer's current link, or retires it if the current one is preferred.
     ///
     /// # Errors
-    /// The peer must be refused, for the reason given.
+    /// The reason why the peer must be rejected.
     pub(super) async fn register(self: &Arc<Self>, link: Arc<Link>) -> Result<(), Refusal> {
         let id = link.peer.id;
         let generation = link.peer.generation;
-        // The name first: a copy under another name must not make the start of the real node an old one.
+        // Check the name first, so that a copy running under another name cannot record a start that makes the original
+        // look outdated.
         self.check_name(&link)?;
         self.admit(&link.peer).await?;
         let slot = self.learn(id, link.peer.peer_address, link.on_demand);
@@ -386,7 +389,8 @@ impl Inner {
                 superseded = Some(old);
                 *current = Some(link.clone());
             }
-            // Both have dialled: both ends keep the same one. If one end has dialled twice, it has lost its first.
+            // If both nodes dialled, both ends keep the same link. If one node dialled twice, it has lost its first
+            // link.
             Some(old) if old.preferred(me) && !link.preferred(me) => {
                 slot.retire(link.clone());
                 *current = Some(old);
@@ -398,7 +402,7 @@ impl Inner {
             None => *current = Some(link.clone()),
         });
         if let Some(old) = superseded {
-            old.connection.close(code::SUPERSEDED, b"a newer generation of this node has come");
+            old.connection.close(code::SUPERSEDED, b"a newer generation of this node has connected");
         }
         self.metrics.connects.get_or_create(&link.label()).inc();
         tracing::info!(
@@ -413,7 +417,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Two nodes with one name, or one folder: the one that is here and answers stays.
+    /// Rejects a peer that has the name or data directory of a running node. The node that is already connected stays.
     fn check_name(&self, link: &Link) -> Result<(), Refusal> {
         let name = &link.peer.name;
         let id = link.peer.id;
@@ -432,21 +436,22 @@ impl Inner {
         }
         let mut others = slots.iter().filter(|slot| slot.id != id && up(&slot.id)).filter_map(|slot| slot.current());
         let Some(other) = others.find(|other| other.peer.name == *name && !other.is_closed()) else { return Ok(()) };
-        // It may be the one whose place the newcomer takes: then it will not answer.
+        // The newcomer may be replacing that node, in which case the probe declares the old one dead.
         other.probe.notify_one();
         Err(Refusal::Namesake(format!("its name `{name}` is used by node {}, which is running", other.peer.id)))
     }
 
-    /// A peer says that another node has this one's name or folder. While any peer has a link with this one, it is the
-    /// other that is refused by most: a copy that runs at a third node's address must not end the real one.
-    pub(super) fn refused_for_name(&self, reason: &str) {
+    /// Handles a peer's report that another node has this node's name or data directory. It is ignored while this node
+    /// has any link, because the other node is then the likely duplicate: a copy running at a third node's address must
+    /// not stop the original.
+    pub(super) fn refused_for_name/*=>record_duplicate_rejection*/(&self, reason: &str) {
         let slots: Vec<Arc<Slot>> = self.table().slots.values().cloned().collect();
         if !slots.iter().filter_map(|slot| slot.current()).any(|link| !link.is_closed()) {
             self.namesake.refused(reason);
         }
     }
 
-    /// A link has ended. Answers whether it was the one in use and no other is left.
+    /// Removes a closed link. Returns whether it was the current link and no other can replace it.
     pub(super) fn unlink(&self, slot: &Slot, link: &Arc<Link>) -> bool {
         slot.retired.lock().retain(|other| !Arc::ptr_eq(other, link));
         let mut alone = false;
@@ -461,12 +466,13 @@ impl Inner {
         alone
     }
 
-    /// Publishes what is thought of a peer, and why, unless a newer generation of it is known. Answers whether that is news.
+    /// Publishes a peer's status with its reason, unless a newer generation of the peer is known. Returns whether the
+    /// status changed.
     pub(super) fn set_verdict(&self, slot: &Slot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
         self.set_verdict_if(slot, peer, verdict, because, || true)
     }
 
-    /// The same after the end of a link, unless another has come up meanwhile.
+    /// Like `set_verdict`, after a link has closed. Does nothing if another link has opened meanwhile.
     pub(super) fn set_verdict_unlinked(&self, slot: &Slot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
         self.set_verdict_if(slot, peer, verdict, because, || slot.current().is_none())
     }
@@ -480,7 +486,8 @@ impl Inner {
         holds: impl FnOnce() -> bool,
     ) -> bool {
         let is_news = self.verdicts.send_if_modified(|verdicts| {
-            // Under the lock of the verdicts: who puts a link into use says so after it has.
+            // Checked under the verdicts' lock. `register` installs a link before it publishes `Up`, so that verdict
+            // cannot be overwritten.
             if !holds() {
                 return false;
             }
@@ -489,14 +496,14 @@ impl Inner {
                 return false;
             }
             Arc::make_mut(verdicts).insert(peer.id, (peer.generation, verdict));
-            // Before anybody acts on it.
-            if let Some(tell) = self.on_verdict.get() {
-                tell(peer, verdict, because);
+            // Call back before any watcher can act on the change.
+            if let Some(callback) = self.on_verdict.get() {
+                callback(peer, verdict, because);
             }
             true
         });
         if verdict == Verdict::Dead {
-            // Those that wait for a link are told.
+            // Wake the requests that are waiting for a link, so that they fail.
             slot.link.send_modify(|_| {});
         }
         if !is_news {
@@ -517,15 +524,15 @@ impl Inner {
         true
     }
 
-    /// A peer does not answer any more.
+    /// Declares a peer dead because it does not respond to pings.
     pub(super) fn mark_dead(&self, slot: &Slot, peer: &Peer) {
         if self.set_verdict(slot, peer, Verdict::Dead, "it did not respond to pings") {
             told_dead(peer);
         }
     }
 
-    /// Drops what is known of a node. One whose link is there on demand is let go when nobody uses that: gossip may remember only
-    /// now that it was no edge node before.
+    /// Forgets a node. An on-demand peer is left to be evicted when unused, because gossip may only now be removing the
+    /// record from before it became an edge node.
     pub(super) fn forget(&self, node: NodeId) {
         let slot = {
             let mut table = self.table();
@@ -548,7 +555,7 @@ impl Inner {
     }
 }
 
-pub(super) fn told_dead(peer: &Peer) {
+pub(super) fn told_dead/*=>log_dead*/(peer: &Peer) {
     tracing::warn!(peer = peer.name, generation = %peer.generation, "dead");
 }
 
@@ -558,7 +565,7 @@ impl Slot {
         self.retired.lock().push(link);
     }
 
-    /// The newest open link among the retired, back in use.
+    /// Takes the newest open retired link that is not draining, to make it current again.
     fn promote(&self) -> Option<Arc<Link>> {
         let mut retired = self.retired.lock();
         let at = retired.iter().rposition(|link| !link.is_closed() && !link.aside.load(Ordering::Acquire))?;

@@ -1,4 +1,4 @@
-//! Runs one link: streams and datagrams that come in, the watch over it, and its end.
+//! Runs one link: accepts its streams and datagrams, monitors its liveness, and handles its end.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,12 +28,13 @@ const DATAGRAM_ANSWER: u8 = 3;
 pub(super) const DATAGRAM_GOSSIP: u8 = 4;
 /// The sender's wall clock follows, in milliseconds since 1970.
 const DATAGRAM_CLOCK: u8 = 5;
-/// The sender begins nothing new on this link, and closes it when nothing is left on it.
-const DATAGRAM_ASIDE: u8 = 6;
+/// The sender starts nothing new on this link, and closes it once it is idle.
+const DATAGRAM_ASIDE/*=>DATAGRAM_DRAIN*/: u8 = 6;
 
 /// How often the counters of a link are read.
 const METRICS_EVERY: Duration = Duration::from_secs(5);
-/// A link on demand that carries so much between two looks is used: pings and the like are a few hundred bytes.
+/// An on-demand link counts as used if it carries this many bytes between two checks. Pings and similar traffic are a
+/// few hundred bytes.
 const USED_BYTES: u64 = 4 << 10;
 
 /// Runs a link to its end.
@@ -79,7 +80,7 @@ pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
         inner.ledger.over(&format!("{}: {}", link.peer.name, String::from_utf8_lossy(&close.reason)));
     }
     tracing::info!(peer = link.peer.name, reason = %ended, in_use = alone, "link ended");
-    // A node that stops has nothing to say of others.
+    // A node that is shutting down closed the link itself, which implies nothing about the peer.
     if !alone || slot.forgotten.is_cancelled() || inner.closing.is_cancelled() {
         return;
     }
@@ -102,7 +103,7 @@ pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
         }
         verdict => drop(inner.set_verdict_unlinked(&slot, &link.peer, verdict, because)),
     }
-    // One on demand is dialled, too, so that nobody holds a peer for lost that is there.
+    // Redial an on-demand peer too, so that a live peer does not stay suspect.
     slot.want();
 }
 
@@ -114,21 +115,21 @@ fn end_of(ended: &ConnectionError) -> End {
     }
 }
 
-/// The watch over the link and what it needs between two looks.
-struct Watch {
+/// The link's liveness monitor, and the state that it keeps between checks.
+struct Watch/*=>LinkMonitor*/ {
     liveness: Liveness,
     effects: Vec<Effect>,
     counted_at: Instant,
     counted: Counted,
-    /// Bytes that the link had carried at the last look, both ways.
-    carried: u64,
+    /// The bytes sent and received as of the last check.
+    carried/*=>traffic_bytes*/: u64,
     clock_at: Instant,
     backlog: ReadBacklog,
     mtu: MtuWatch,
 }
 
 #[derive(Default)]
-struct Counted {
+struct Counted/*=>ReportedStats*/ {
     sent_bytes: u64,
     received_bytes: u64,
     lost_packets: u64,
@@ -159,22 +160,24 @@ impl Watch {
         }
     }
 
-    /// When to look at the link, at the latest. All links of a node are looked at together, unless one is doubted.
+    /// The time of the next check. It is aligned with the checks of the node's other links, unless the deadline comes
+    /// sooner.
     fn due(&self) -> Instant {
         let latest = Instant::from_std(self.liveness.next_deadline());
         let together = shared(latest, SHARED_EVERY);
         if together > Instant::now() { together } else { latest }
     }
 
-    fn look(&mut self, inner: &Inner, slot: &Slot, link: &Link) {
+    fn look/*=>check*/(&mut self, inner: &Inner, slot: &Slot, link: &Link) {
         let now = Instant::now();
         let stats = link.connection.stats();
         let retired = link.retired.load(Ordering::Acquire);
         let datagrams = stats.udp_rx.datagrams;
         let rtt = stats.path.rtt;
-        let carried = stats.udp_rx.bytes + stats.udp_tx.bytes;
-        let fresh = carried - std::mem::replace(&mut self.carried, carried);
-        // A large request runs here once all of it has come, and an answer is under way when it has run: closing would lose them.
+        let traffic_bytes = stats.udp_rx.bytes + stats.udp_tx.bytes;
+        let fresh = traffic_bytes - std::mem::replace(&mut self.carried, traffic_bytes);
+        // A large request counts as active only once it has fully arrived, and a response is still in transit after its
+        // request has finished. Closing would lose them, so recent traffic counts as use.
         let idle = link.is_idle() && !(link.on_demand && fresh >= USED_BYTES);
         self.tell(Input::Look(Sight { datagrams, rtt, retired, idle, calm: link.is_calm() }));
         for effect in self.effects.drain(..) {
@@ -183,8 +186,8 @@ impl Watch {
                 Effect::Probe(number) => drop(link.connection.send_datagram(numbered(DATAGRAM_PROBE, number))),
                 Effect::SetVerdict(Verdict::Dead) => inner.mark_dead(slot, &link.peer),
                 Effect::SetVerdict(verdict) => {
-                    let heard = if verdict == Verdict::Up { "it is responding again" } else { "it is silent" };
-                    inner.set_verdict(slot, &link.peer, verdict, heard);
+                    let reason = if verdict == Verdict::Up { "it is responding again" } else { "it is silent" };
+                    inner.set_verdict(slot, &link.peer, verdict, reason);
                 }
                 Effect::Retire => slot.set_aside(link),
                 Effect::Close(Because::Dead) => link.connection.close(code::DEAD, b"it did not respond to pings"),
@@ -192,7 +195,8 @@ impl Watch {
             }
         }
         if link.aside.load(Ordering::Acquire) {
-            // Again with each look until it is closed: a peer that missed it would lose what it sends at that moment.
+            // Repeat on every check until the link closes, because a peer that missed it would lose requests sent at
+            // that moment.
             drop(link.connection.send_datagram(Bytes::from_static(&[DATAGRAM_ASIDE])));
         }
         if now - self.clock_at >= TELL_EVERY && !retired {
@@ -206,13 +210,13 @@ impl Watch {
         }
     }
 
-    fn tell(&mut self, input: Input) {
+    fn tell/*=>handle*/(&mut self, input: Input) {
         let now = Instant::now().into_std();
         self.backlog.served(now, self.liveness.next_deadline());
         self.liveness.handle(now, input, &mut self.effects);
     }
 
-    /// Datagrams of unknown kinds are left alone: a newer node may send them.
+    /// Datagrams of unknown kinds are ignored, because a newer node may send them.
     fn on_datagram(&mut self, inner: &Inner, slot: &Slot, link: &Link, mut datagram: Bytes) {
         let Some(kind) = datagram.try_get_u8().ok() else { return };
         match kind {
@@ -271,7 +275,8 @@ async fn read_gossip(inner: Arc<Inner>, link: Arc<Link>, mut stream: RecvStream)
 
 async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut receive: RecvStream) {
     let mut head = [0; 2];
-    // A stream is opened together with its head; a peer that holds it back gets no place here for ever.
+    // A peer sends the header when it opens the stream. The timeout keeps one that withholds it from holding this task
+    // forever.
     let read = tokio::time::timeout(inner.config.handshake_timeout, receive.read_exact(&mut head)).await;
     if !matches!(read, Ok(Ok(()))) {
         return;
@@ -289,16 +294,16 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
         match head[0] {
             KIND_REQUESTS => Stage::LinkIn.of(lane::serve(inner, link, lane, send, receive)).await,
             KIND_STREAM => {
-                let Some(door) = inner.door().await else { return };
+                let Some(handler) = inner.door().await else { return };
                 let stream = own_stream(&inner, &link, lane, send, receive);
-                door.stream(from, lane, stream).await;
+                handler.stream(from, lane, stream).await;
             }
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
         }
     });
 }
 
-pub(super) fn own_stream(
+pub(super) fn own_stream/*=>dedicated_stream*/(
     inner: &Arc<Inner>,
     link: &Link,
     lane: Lane,

@@ -36,7 +36,7 @@ pub struct StartHistory {
 }
 
 /// The starts that this node knows from links, from the registry and from its disk.
-pub(super) struct Ledger {
+pub(super) struct Ledger/*=>StartLedger*/ {
     pub(super) lineage: Lineage,
     known: Mutex<KnownStarts>,
     store: Option<Arc<dyn StartStore>>,
@@ -45,7 +45,7 @@ pub(super) struct Ledger {
     is_announcing: AtomicBool,
     announced: SetOnce<()>,
     /// Why a peer rejected this node as an old copy.
-    over: watch::Sender<Option<String>>,
+    over/*=>outdated*/: watch::Sender<Option<String>>,
 }
 
 struct KnownStarts {
@@ -68,14 +68,14 @@ impl Ledger {
     }
 
     /// Records that a peer rejected this node as an old copy.
-    pub(super) fn over(&self, reason: &str) {
+    pub(super) fn over/*=>mark_outdated*/(&self, reason: &str) {
         self.over.send_replace(Some(reason.to_owned()));
     }
 
     /// Resolves with the reason once a peer has rejected this node as an old copy.
-    pub(super) async fn is_over(&self) -> String {
-        let mut over = self.over.subscribe();
-        let reason = over.wait_for(Option::is_some).await.expect("the sender is borrowed").clone();
+    pub(super) async fn is_over/*=>wait_until_outdated*/(&self) -> String {
+        let mut outdated = self.over.subscribe();
+        let reason = outdated.wait_for(Option::is_some).await.expect("the sender is borrowed").clone();
         reason.unwrap_or_default()
     }
 
@@ -118,7 +118,7 @@ impl Inner {
     }
 
     /// Adopts the starts that the registry records, and closes links to peers that contradict them. Called periodically.
-    pub(super) fn met(self: &Arc<Self>, starts: impl IntoIterator<Item = (NodeId, Start)>) {
+    pub(super) fn met/*=>adopt_starts*/(self: &Arc<Self>, starts: impl IntoIterator<Item = (NodeId, Start)>) {
         let mut has_changed = false;
         for (node, start) in starts {
             self.ledger.known.lock().registered.insert(node, start);

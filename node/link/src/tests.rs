@@ -20,7 +20,7 @@ use weft_host::production::Production;
 use weft_tls::Authority;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// What is not waited for takes less, also on a slow machine: a dial in vain alone takes 2 s.
+/// The bound for operations that should not wait, even on a slow machine. One failed dial alone takes 2 s.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
 fn host() -> Arc<dyn Host> {
@@ -31,7 +31,7 @@ fn authority() -> Authority {
     Authority::create(&*host(), "test").expect("a CA")
 }
 
-/// Answers with the request, refuses "no", is silent on "never", echoes streams.
+/// Echoes requests and streams. Rejects the request "no", and never responds to "never".
 struct Echo {
     gossip: mpsc::UnboundedSender<Bytes>,
 }
@@ -40,7 +40,7 @@ impl Inbound for Echo {
     fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         Box::pin(async move {
             match &body[..] {
-                b"no" => Err("as you say".into()),
+                b"no" => Err("rejected on request".into()),
                 b"never" => std::future::pending().await,
                 _ => Ok(vec![body]),
             }
@@ -66,7 +66,7 @@ impl Inbound for Echo {
 
 struct Node {
     links: Links,
-    heard: mpsc::UnboundedReceiver<Bytes>,
+    heard/*=>gossip_packets*/: mpsc::UnboundedReceiver<Bytes>,
 }
 
 impl Node {
@@ -79,14 +79,14 @@ impl Node {
     fn verdict(&self, of: &Node) -> Option<(Generation, Verdict)> {
         self.links.verdicts().borrow().get(&of.id()).copied()
     }
-    async fn ask(&self, to: NodeId, body: &'static [u8]) -> Result<Bytes, LinkError> {
+    async fn ask/*=>request*/(&self, to: NodeId, body: &'static [u8]) -> Result<Bytes, LinkError> {
         self.links.request(to, Lane::Publish, vec![Bytes::from_static(body)], TIMEOUT).await
     }
     async fn until(&self, of: NodeId, generation: u64, verdict: Verdict) -> Duration {
         let start = Instant::now();
         let mut verdicts = self.links.verdicts();
-        let said = verdicts.wait_for(|all| all.get(&of) == Some(&(Generation(generation), verdict)));
-        tokio::time::timeout(TIMEOUT, said).await.expect("the verdict comes").expect("links live");
+        let reached = verdicts.wait_for(|all| all.get(&of) == Some(&(Generation(generation), verdict)));
+        tokio::time::timeout(TIMEOUT, reached).await.expect("the verdict comes").expect("links live");
         start.elapsed()
     }
     fn broken_streams(&self) -> u64 {
@@ -136,9 +136,9 @@ async fn resumed(config: LinkConfig, ca: &Authority, me: Me, port: u16, history:
     let bind = ([127, 0, 0, 1], port).into();
     let config = LinkConfig { mtu: 6_000, ..config };
     let links = Links::resume(host, config, bind, me, credentials, history, &tasks).await?;
-    let (gossip, heard) = mpsc::unbounded_channel();
+    let (gossip, gossip_packets) = mpsc::unbounded_channel();
     links.serve(Arc::new(Echo { gossip }));
-    Ok(Node { links, heard })
+    Ok(Node { links, heard: gossip_packets })
 }
 
 async fn node(ca: &Authority, id: u64, name: &str) -> Node {
@@ -155,8 +155,8 @@ async fn pair() -> (Node, Node) {
     (a, b)
 }
 
-/// A node on a runtime of its own, which can be killed: nothing is said to anybody, the kernel closes its sockets.
-struct Victim {
+/// A node on its own runtime that can be killed: it sends no notification, and the kernel closes its sockets.
+struct Victim/*=>KillableNode*/ {
     runtime: Option<tokio::runtime::Runtime>,
     node: Option<Node>,
 }
@@ -190,9 +190,9 @@ impl Victim {
                 }
             }
             let links = last.expect("started");
-            let (gossip, heard) = mpsc::unbounded_channel();
+            let (gossip, gossip_packets) = mpsc::unbounded_channel();
             links.serve(Arc::new(Echo { gossip }));
-            Node { links, heard }
+            Node { links, heard: gossip_packets }
         });
         let node = tokio::time::timeout(TIMEOUT, starting).await.expect("in time").expect("links start");
         let at = node.at();
@@ -218,7 +218,7 @@ async fn requests_are_answered_both_ways_on_one_link() {
     let (a, b) = pair().await;
     assert_eq!(a.ask(b.id(), b"hello").await, Ok(Bytes::from_static(b"hello")));
     assert_eq!(b.ask(a.id(), b"back").await, Ok(Bytes::from_static(b"back")));
-    assert_eq!(a.ask(b.id(), b"no").await, Err(LinkError::Refused(b.id(), "as you say".into())));
+    assert_eq!(a.ask(b.id(), b"no").await, Err(LinkError::Refused(b.id(), "rejected on request".into())));
     assert_eq!(a.links.peers().len(), 1);
     assert_eq!(b.links.peers()[0].client_address, "127.0.0.1:1");
     assert_eq!(a.links.dial(b.at()).await.expect("the same").id, b.id());
@@ -245,13 +245,13 @@ async fn both_dial_at_once_and_nothing_is_lost() {
         a.links.learn(b.id(), b.at());
         b.links.learn(a.id(), a.at());
         let dials = async { tokio::join!(a.links.dial(b.at()), b.links.dial(a.at())) };
-        let asks = async {
+        let requests = async {
             for _ in 0..50 {
                 assert!(a.ask(b.id(), b"x").await.is_ok());
                 assert!(b.ask(a.id(), b"y").await.is_ok());
             }
         };
-        let ((one, two), ()) = tokio::join!(dials, asks);
+        let ((one, two), ()) = tokio::join!(dials, requests);
         assert!(one.is_ok() && two.is_ok(), "{one:?} {two:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
         let one = a.links.inner.link_at(b.at());
@@ -280,13 +280,13 @@ async fn a_foreign_ca_is_refused_by_both() {
     a.links.dial(b.at()).await.expect_err("refused");
     assert_eq!(a.links.inner.metrics.refused.get(), 2);
     assert_eq!(lock_reasons(&a), 1);
-    // The other side says whose fault it is, too.
+    // The other node also logs which side rejected the certificate.
     let theirs: Vec<String> = b.links.inner.reasons.lock().iter().cloned().collect();
     assert!(theirs.iter().all(|reason| reason.contains("it rejects this node's certificate")), "{theirs:?}");
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_used_for_the_links_that_come() {
+async fn new_links_use_renewed_certificate() {
     let old = authority();
     let new = authority();
     let a = node(&old, 1, "n1").await;
@@ -301,7 +301,7 @@ async fn a_new_certificate_is_used_for_the_links_that_come() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_has_expired_is_told() {
+async fn reports_expired_certificate() {
     let ca = authority();
     let a = node(&ca, 1, "n1").await;
     let issued = ca.issue_for(&*host(), "n1", &[], &[], Duration::from_secs(2)).expect("a certificate");
@@ -314,12 +314,12 @@ async fn a_certificate_that_has_expired_is_told() {
             }
         }
     };
-    let reason = tokio::time::timeout(TIMEOUT, expired).await.expect("it is told");
+    let reason = tokio::time::timeout(TIMEOUT, expired).await.expect("the expiry is reported");
     assert!(reason.contains("has expired") && reason.contains("weft ca issue"), "{reason}");
 }
 
 #[tokio::test]
-async fn a_peer_without_a_link_is_told_with_the_reason() {
+async fn reports_unreachable_peer_with_reason() {
     let ours = authority();
     let theirs = authority();
     let a = node(&ours, 1, "n1").await;
@@ -335,7 +335,7 @@ async fn a_peer_without_a_link_is_told_with_the_reason() {
             }
         }
     };
-    let reason = tokio::time::timeout(TIMEOUT, missing).await.expect("it is told");
+    let reason = tokio::time::timeout(TIMEOUT, missing).await.expect("the peer is reported");
     assert!(reason.contains("this node rejects its certificate"), "{reason}");
     assert_eq!(a.links.missing(Duration::from_secs(600)), []);
 }
@@ -368,26 +368,26 @@ async fn another_cluster_and_a_second_node_of_one_name_are_refused() {
     assert!(foreign.refused().await.contains("cluster 0000000000000008"));
     let empty = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(empty.accepted().await);
-    let namesake = Raw::connect(&ca, "n1", me(3, "n1", 1), a.at()).await;
-    assert!(namesake.refused().await.contains("this node's own"));
-    let namesake = Raw::connect(&ca, "n2", me(4, "n2", 1), a.at()).await;
-    assert!(namesake.refused().await.contains("which is running"));
-    let namesake = node(&ca, 5, "n1").await;
-    let refused = namesake.links.dial(a.at()).await;
+    let duplicate = Raw::connect(&ca, "n1", me(3, "n1", 1), a.at()).await;
+    assert!(duplicate.refused().await.contains("this node's own"));
+    let duplicate = Raw::connect(&ca, "n2", me(4, "n2", 1), a.at()).await;
+    assert!(duplicate.refused().await.contains("which is running"));
+    let duplicate = node(&ca, 5, "n1").await;
+    let refused = duplicate.links.dial(a.at()).await;
     assert!(matches!(&refused, Err(LinkError::Refused(_, reason)) if reason.contains("two nodes")), "{refused:?}");
-    assert!(!namesake.links.inner.namesake.is_quiet());
-    let itself = namesake.links.dial(namesake.at()).await;
+    assert!(!duplicate.links.inner.namesake.is_quiet());
+    let itself = duplicate.links.dial(duplicate.at()).await;
     assert!(matches!(&itself, Err(LinkError::Refused(_, reason)) if reason.contains("itself")), "{itself:?}");
     let alone = node(&ca, 6, "n6").await;
     assert!(alone.links.dial(alone.at()).await.is_err() && alone.links.inner.namesake.is_quiet());
-    // One that others have a link with is not ended by a refusal.
+    // A node that has a link to any peer ignores a rejection as a duplicate.
     alone.links.dial(a.at()).await.expect("a link");
-    alone.links.inner.refused_for_name("a copy says so");
+    alone.links.inner.refused_for_name("rejected by a copy");
     assert!(alone.links.inner.namesake.is_quiet());
     let copy = Raw::connect(&ca, "n3", me(1, "n3", 1), a.at()).await;
     assert!(copy.refused().await.contains("copies of one data directory"));
-    // A copy of n2's folder under another name is refused, and makes the real n2 no old one. The first n2 here has been
-    // asked meanwhile whether it lives, which only a node can answer.
+    // A copy of n2's data directory under another name is rejected, and does not make the real n2 outdated. The first
+    // n2 was probed meanwhile, which a `RawPeer` cannot answer, so n2 connects again.
     let real = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(real.accepted().await);
     let copy = Raw::connect(&ca, "n3", me(2, "n3", 5), a.at()).await;
@@ -399,7 +399,7 @@ async fn another_cluster_and_a_second_node_of_one_name_are_refused() {
 }
 
 #[tokio::test]
-async fn an_old_copy_of_a_folder_is_refused_and_told() {
+async fn rejects_and_notifies_old_copy_of_data_directory() {
     let ca = authority();
     let of = |generation, start| Me { start, ..me(2, "n2", generation) };
     let (kept, mut keeping) = mpsc::unbounded_channel();
@@ -414,20 +414,20 @@ async fn an_old_copy_of_a_folder_is_refused_and_told() {
     assert!(same.accepted().await);
     let newer = Raw::connect(&ca, "n2", of(4, 40), a.at()).await;
     assert!(newer.accepted().await);
-    // On the disk before it was let in.
+    // The start was saved before the peer was accepted.
     assert_eq!(keeping.try_recv().expect("kept")[&NodeId(2)].generation, Generation(4));
-    // What the registry says ends a link that is there.
+    // A newer start from the registry closes the existing link.
     a.links.met([(NodeId(2), Start { generation: Generation(5), id: 50 })]);
     assert!(newer.refused().await.contains("its generation 5 was seen before"));
     let copy = started(&ca, of(4, 41), 0).await.expect("links start");
     let refused = copy.links.dial(a.at()).await;
     assert!(matches!(&refused, Err(LinkError::Refused(_, why)) if why.contains("generation 5")), "{refused:?}");
-    let told = tokio::time::timeout(TIMEOUT, copy.links.outdated()).await.expect("it knows that its start is over");
-    assert!(told.contains("its generation 5 was seen before, but this is generation 4"), "{told}");
+    let reason = tokio::time::timeout(TIMEOUT, copy.links.outdated()).await.expect("the copy learns that it is outdated");
+    assert!(reason.contains("its generation 5 was seen before, but this is generation 4"), "{reason}");
 }
 
 #[tokio::test]
-async fn a_node_that_dials_itself_is_told() {
+async fn rejects_dial_to_self() {
     let a = node(&authority(), 1, "n1").await;
     let error = a.links.dial(a.at()).await.expect_err("refused");
     assert!(error.to_string().contains("this node itself"), "{error}");
@@ -437,8 +437,8 @@ async fn a_node_that_dials_itself_is_told() {
 async fn many_requests_share_writes() {
     let (a, b) = pair().await;
     let body = Bytes::from(vec![1; 100]);
-    let asks = (0..2_000).map(|_| a.links.request(b.id(), Lane::Publish, vec![body.clone()], TIMEOUT));
-    for answer in futures::future::join_all(asks).await {
+    let requests = (0..2_000).map(|_| a.links.request(b.id(), Lane::Publish, vec![body.clone()], TIMEOUT));
+    for answer in futures::future::join_all(requests).await {
         assert_eq!(answer.as_ref(), Ok(&body));
     }
     let stats = a.links.inner.link_at(b.at()).expect("a link").connection.stats();
@@ -464,12 +464,12 @@ async fn requests_arrive_in_the_order_of_their_polls() {
     let (sender, mut order) = mpsc::unbounded_channel();
     b.links.serve(Arc::new(Order(sender)));
     a.links.learn(b.id(), b.at());
-    // Some of it before there is a link, and more than the queue has room for.
-    let asks = (0..500u32).map(|n| {
+    // Some requests are issued before the link exists, and together they exceed the queue's capacity.
+    let requests = (0..500u32).map(|n| {
         let body = vec![Bytes::copy_from_slice(&n.to_be_bytes()), vec![0; 200_000].into()];
         a.links.request(b.id(), Lane::Publish, body, TIMEOUT)
     });
-    assert!(futures::future::join_all(asks).await.iter().all(Result::is_ok));
+    assert!(futures::future::join_all(requests).await.iter().all(Result::is_ok));
     for n in 0..500u32 {
         assert_eq!(order.recv().await.expect("as many as sent")[..4], n.to_be_bytes());
     }
@@ -488,7 +488,7 @@ async fn large_frames_pass_and_larger_ones_are_refused_here() {
 }
 
 #[tokio::test]
-async fn a_deadline_is_honest() {
+async fn distinguishes_deadline_from_not_sent() {
     let (a, b) = pair().await;
     let short = Duration::from_millis(50);
     let never = vec![Bytes::from_static(b"never")];
@@ -503,7 +503,7 @@ async fn a_deadline_is_honest() {
 }
 
 #[tokio::test]
-async fn streams_end_in_order_or_are_lost() {
+async fn streams_end_cleanly_or_report_loss() {
     let (a, b) = pair().await;
     let mut stream = a.links.open(b.id(), Lane::Deliver).await.expect("a stream");
     for n in 0..100u8 {
@@ -528,8 +528,8 @@ async fn gossip_of_any_size_arrives() {
     for bytes in [1, 1_150, 40_000] {
         let packet = Bytes::from(vec![5; bytes]);
         a.links.gossip(b.at(), packet.clone());
-        let heard = tokio::time::timeout(TIMEOUT, b.heard.recv()).await.expect("in time");
-        assert_eq!(heard, Some(packet));
+        let received = tokio::time::timeout(TIMEOUT, b.heard.recv()).await.expect("in time");
+        assert_eq!(received, Some(packet));
     }
 }
 
@@ -541,15 +541,15 @@ async fn a_killed_peer_is_dead_at_once_and_its_successor_is_up() {
     let id = NodeId(2);
     a.links.dial(at).await.expect("n2 answers");
     assert_eq!(a.ask(id, b"x").await, Ok(Bytes::from_static(b"x")));
-    // The wire is laid.
+    // Wait for the TCP liveness connection.
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let asking = a.ask(id, b"never");
+    let request = a.ask(id, b"never");
     let killing = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         victim.kill();
         a.until(id, 1, Verdict::Dead).await
     };
-    let (answer, took) = tokio::join!(asking, killing);
+    let (answer, took) = tokio::join!(request, killing);
     assert_eq!(answer, Err(LinkError::Lost(id)));
     assert!(took < AT_ONCE, "dead after {took:?}");
     let start = Instant::now();
@@ -562,7 +562,7 @@ async fn a_killed_peer_is_dead_at_once_and_its_successor_is_up() {
 }
 
 #[tokio::test]
-async fn a_peer_that_stands_still_is_suspected_and_comes_back() {
+async fn paused_peer_is_suspect_until_it_resumes() {
     let ca = authority();
     let a = node(&ca, 1, "n1").await;
     let (victim, at) = Victim::start(&ca, me(2, "n2", 1), 0).await;
@@ -579,14 +579,14 @@ async fn a_peer_that_stands_still_is_suspected_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_peer_that_stops_in_order_is_dead_at_once() {
+async fn graceful_shutdown_marks_peer_dead_immediately() {
     let (a, b) = pair().await;
     b.links.close().await;
     assert!(a.until(b.id(), 1, Verdict::Dead).await < AT_ONCE);
 }
 
 #[tokio::test]
-async fn doubt_about_a_living_peer_changes_nothing() {
+async fn probing_live_peer_changes_nothing() {
     let (a, b) = pair().await;
     let mut verdicts = a.links.verdicts();
     verdicts.mark_unchanged();
@@ -657,17 +657,17 @@ async fn scanners_are_survived() {
     assert_eq!(b.ask(a.id(), b"x").await, Ok(Bytes::from_static(b"x")));
 }
 
-/// A peer that speaks QUIC with a good certificate and says what a test wants.
-struct Raw {
+/// A bare QUIC peer with a valid certificate, which sends the Hello that a test specifies.
+struct Raw/*=>RawPeer*/ {
     connection: quinn::Connection,
     hello: tokio::sync::Mutex<quinn::RecvStream>,
     _endpoint: quinn::Endpoint,
 }
 
 impl Raw {
-    async fn connect(ca: &Authority, certified: &str, says: Me, to: SocketAddr) -> Raw {
+    async fn connect(ca: &Authority, certified: &str, claimed: Me, to: SocketAddr) -> Raw {
         let host = host();
-        let me = Me { name: certified.into(), ..says.clone() };
+        let me = Me { name: certified.into(), ..claimed.clone() };
         let settings = tls::settings(&host, &LinkConfig::default(), &me, credentials(ca, certified)).expect("settings");
         let buffers = SocketBuffers { receive_bytes: 1 << 16, send_bytes: 1 << 16 };
         let bind = ([127, 0, 0, 1], 0).into();
@@ -676,8 +676,8 @@ impl Raw {
         let connecting = endpoint.connect_with(settings.client, to, "weft").expect("a dial");
         let connection = connecting.await.expect("a connection");
         let (mut send, receive) = open_stream(&connection, KIND_HELLO, Lane::Control).await.expect("a stream");
-        let says = Me { peer_address: endpoint.local_addr().expect("bound"), ..says };
-        let hello = hello::mine(&says, says.cluster).encode_to_vec();
+        let claimed = Me { peer_address: endpoint.local_addr().expect("bound"), ..claimed };
+        let hello = hello::mine(&claimed, claimed.cluster).encode_to_vec();
         let length = u32::try_from(hello.len()).expect("short").to_be_bytes();
         send.write_all(&[&length[..], &hello].concat()).await.expect("sent");
         let _ = send.finish();
@@ -685,7 +685,7 @@ impl Raw {
     }
 
     async fn accepted(&self) -> bool {
-        // The Hello of the other side ends its stream; a refusal closes the connection first.
+        // An accepting node sends its Hello and finishes the stream. A rejecting node closes the connection first.
         let mut hello = self.hello.lock().await;
         let read = tokio::time::timeout(TIMEOUT, hello.read_to_end(1 << 16)).await.expect("an answer in time");
         read.is_ok_and(|hello| !hello.is_empty()) && self.connection.close_reason().is_none()

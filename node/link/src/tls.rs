@@ -1,4 +1,4 @@
-//! The QUIC and TLS settings of a link: TLS 1.3 only, certificates both ways, nothing resumed.
+//! The QUIC and TLS settings of a link: TLS 1.3 only, mutual authentication, no session resumption.
 
 use std::io;
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use weft_tls::{Clients, Clock, Credentials};
 
 /// The protocol's name in the handshake.
 const ALPN: &[u8] = b"weft-link/1";
-/// Own streams a peer may have open at a time; more wait at the peer.
+/// The maximum number of bidirectional streams that a peer may have open. Further ones wait at the peer.
 const STREAMS_MAX: u32 = 4_096;
-/// SWIM packets that are too large for a datagram, on their way at a time.
+/// The maximum number of SWIM packets in flight on streams, which are used for packets too large for a datagram.
 const GOSSIP_STREAMS_MAX: u32 = 64;
-/// Datagrams that a peer may leave without an acknowledgement of their own, for as long as 25 ms. Mostly something else goes back
-/// before, and carries it. More would hold up a sender whose window is down to a few datagrams after a loss.
+/// The number of datagrams that a peer may leave unacknowledged for up to 25 ms. Usually other traffic carries the
+/// acknowledgement sooner. A higher value would stall a sender whose window has shrunk to a few datagrams after a loss.
 const UNACKED_MAX: u32 = 4;
-/// Datagrams (pings, SWIM) that wait to be sent or read; older ones are dropped.
+/// The buffer for datagrams (pings, SWIM) in each direction. When it is full, the oldest are dropped.
 const DATAGRAM_BUFFER_BYTES: usize = 256 * 1024;
 
-/// What `Host::quic` and dialling need.
+/// The settings for `Host::quic` and for dialling.
 pub(super) struct Settings {
     pub(super) endpoint: EndpointConfig,
     pub(super) server: quinn::ServerConfig,
@@ -43,7 +43,7 @@ pub(super) struct Settings {
 /// Builds all settings of the endpoint.
 ///
 /// # Errors
-/// One sentence: a setting out of range, or a certificate that does not fit.
+/// Fails if a setting is out of range, or if the certificate is invalid or names another node.
 pub(super) fn settings(
     host: &Arc<dyn Host>,
     config: &LinkConfig,
@@ -81,7 +81,7 @@ pub(super) fn settings(
     server.transport_config(transport.clone());
     server.time_source(Arc::new(Wall(time)));
     server.max_incoming(config.handshakes_max);
-    // Nodes do not wander between addresses; a packet that claims so is not followed.
+    // A running node does not change its address, so connection migration is disabled.
     server.migration(false);
 
     let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).map_err(bad)?));
@@ -92,8 +92,8 @@ pub(super) fn settings(
     Ok(Settings { endpoint: endpoint(host, config, me)?, server, client })
 }
 
-/// The reset key comes from the folder's secret: after a restart this node can tell its peers at once that
-/// their old connections are gone (20 ms instead of the idle timeout).
+/// The reset key is derived from the data directory's secret, so a restarted node can reset its peers' old connections.
+/// They then notice within 20 ms rather than after the idle timeout.
 fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &Me) -> io::Result<EndpointConfig> {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, &me.secret);
     let reset = hmac::sign(&secret, b"weft link reset key");
@@ -106,7 +106,7 @@ fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &Me) -> io::Result<En
 }
 
 /// Connection ids from the host's random numbers.
-struct Ids(Arc<dyn Host>);
+struct Ids/*=>ConnectionIds*/(Arc<dyn Host>);
 
 impl ConnectionIdGenerator for Ids {
     fn generate_cid(&mut self) -> ConnectionId {
@@ -125,7 +125,7 @@ impl ConnectionIdGenerator for Ids {
 fn transport(config: &LinkConfig) -> io::Result<TransportConfig> {
     let window = |bytes: bytesize::ByteSize| VarInt::try_from(bytes.as_u64()).map_err(bad);
     let mut acks = AckFrequencyConfig::default();
-    // One that comes out of order is acknowledged at once.
+    // A packet that arrives out of order is acknowledged immediately.
     acks.ack_eliciting_threshold(UNACKED_MAX.into()).reordering_threshold(1u32.into());
     let mut transport = TransportConfig::default();
     transport
@@ -145,10 +145,10 @@ fn transport(config: &LinkConfig) -> io::Result<TransportConfig> {
     Ok(transport)
 }
 
-/// Believes every certificate of the cluster's CA. Who the peer is, its Hello says, and that must be the name
-/// in its certificate: addresses of nodes change, names do not.
+/// Trusts every certificate issued by the cluster's CA, without checking the host name, because nodes change addresses.
+/// The peer's identity is checked later: the name in its Hello must match its certificate.
 #[derive(Debug)]
-struct AnyNode {
+struct AnyNode/*=>ClusterCaVerifier*/ {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
@@ -191,8 +191,8 @@ impl ServerCertVerifier for AnyNode {
     }
 }
 
-/// The same clock, for the tokens of addresses.
-struct Wall(Arc<Clock>);
+/// The host's wall clock, for QUIC's address validation tokens.
+struct Wall/*=>WallClock*/(Arc<Clock>);
 
 impl quinn::TimeSource for Wall {
     fn now(&self) -> SystemTime {

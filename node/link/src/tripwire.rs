@@ -19,15 +19,15 @@ const LINE_BYTES: usize = 31;
 const LINE_START: &str = "weft tripwire ";
 /// Sent before closing the connection of a duplicate link. Earlier releases ignore it.
 const RELEASE: u8 = b'.';
-/// Connections that have not said who they are yet.
+/// The maximum number of connections that have not yet identified their node.
 const PENDING_MAX: usize = 64;
-/// Between two tries to connect.
+/// The backoff between connection attempts.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(10)).with_jitter(0.0);
-/// The pause after the system refused to accept.
+/// The pause after `accept` fails.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Keeps the wire of a link that this node dialled.
-pub(super) async fn keep(inner: Arc<Inner>, link: Arc<Link>) {
+/// Maintains the liveness connection of a link that this node dialled.
+pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, link: Arc<Link>) {
     let mut failures = 0u32;
     let timeout = inner.config.handshake_timeout;
     loop {
@@ -45,7 +45,7 @@ pub(super) async fn keep(inner: Arc<Inner>, link: Arc<Link>) {
                 }
             }
             None => {
-                tracing::debug!(peer = link.peer.name, address = %link.peer.peer_address, "no tripwire");
+                tracing::debug!(peer = link.peer.name, address = %link.peer.peer_address, "cannot open the TCP liveness connection");
                 failures = failures.saturating_add(1);
             }
         }
@@ -56,9 +56,9 @@ pub(super) async fn keep(inner: Arc<Inner>, link: Arc<Link>) {
     }
 }
 
-/// Accepts the wires of links that peers dialled.
+/// Accepts the liveness connections of links that peers dialled.
 pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
-    let places = Arc::new(Semaphore::new(PENDING_MAX));
+    let permits = Arc::new(Semaphore::new(PENDING_MAX));
     loop {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
@@ -68,7 +68,7 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             inner.metrics.tripwires_refused.inc();
             continue;
         };
@@ -76,14 +76,14 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
         inner.tasks.spawn("link tripwire", async move {
             let Connection { mut io, .. } = connection;
             let known = tokio::time::timeout(serving.config.handshake_timeout, read_line(&mut io)).await.ok().flatten();
-            drop(place);
+            drop(permit);
             let held = known.and_then(|node| serving.slot(node)).and_then(|slot| {
-                let wire = slot.tripwires.clone().try_acquire_owned().ok()?;
-                Some((slot.current()?, wire))
+                let peer_permit = slot.tripwires.clone().try_acquire_owned().ok()?;
+                Some((slot.current()?, peer_permit))
             });
             match held {
-                Some((link, _wire)) => watch(&serving, &link, &mut io).await,
-                // A scanner, or a peer whose link has just ended: it will come again with the next.
+                Some((link, _peer_permit)) => watch(&serving, &link, &mut io).await,
+                // A port scanner, or a peer whose link has just ended and that will reconnect with its next link.
                 None => drop(serving.metrics.tripwires_refused.inc()),
             }
         });

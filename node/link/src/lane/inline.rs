@@ -1,5 +1,5 @@
-//! Requests that are answered on the task that reads them. What they wait for, a disk, a majority or an instance, is done elsewhere,
-//! and a task for each would cost more than the little that is left.
+//! Serves requests on the task that reads them. They mostly wait for work done elsewhere (a disk, a majority or an
+//! instance), so a task per request would cost more than the remaining work.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,9 +19,9 @@ use crate::{Inner, Lane, Parts};
 
 type Answering = BoxFuture<'static, Result<Parts, String>>;
 
-/// A request that is being answered.
-struct Running {
-    /// Only calls can be cancelled: what others ask for has its place in some queue.
+/// A request in progress.
+struct Running/*=>RunningRequest*/ {
+    /// Only calls can be cancelled. Other requests already hold a position in a queue.
     answer: Either<Abortable<Answering>, Answering>,
     number: u64,
     lane: Lane,
@@ -29,12 +29,12 @@ struct Running {
     _activity: Arc<()>,
 }
 
-/// A request that is over.
-struct Ended {
+/// A request that has finished or was cancelled.
+struct Ended/*=>FinishedRequest*/ {
     number: u64,
-    /// That the request had.
+    /// The size of the request.
     bytes: usize,
-    /// `None`: it was cancelled.
+    /// `None` if the request was cancelled.
     answer: Option<Outgoing>,
 }
 
@@ -51,9 +51,9 @@ impl Future for Running {
     }
 }
 
-/// Answers that the peer has no room for yet, or that are about to be written.
+/// Responses that are about to be written, or that wait for the peer's flow control.
 #[derive(Default)]
-struct Unwritten {
+struct Unwritten/*=>ResponseBuffer*/ {
     chunks: Vec<Bytes>,
     bytes: usize,
 }
@@ -65,21 +65,21 @@ impl Unwritten {
         self.bytes += self.chunks[before..].iter().map(Bytes::len).sum::<usize>();
     }
 
-    /// Writes what there is room for. Cancel-safe.
+    /// Writes as much as flow control allows. Cancel-safe.
     async fn write(&mut self, send: &mut quinn::SendStream) {
         match send.write_chunks(&mut self.chunks).await {
             Ok(written) => {
                 self.chunks.drain(..written.chunks);
                 self.bytes -= written.bytes;
             }
-            // The link is gone: nobody waits for these answers.
+            // The link is lost, so the responses are discarded.
             Err(_) => *self = Unwritten::default(),
         }
     }
 }
 
-/// Answers a peer's requests on one lane. The door is called in the order of arrival, and the futures that it returns are polled
-/// first in that order. Answers that are ready together leave in one write.
+/// Serves a peer's requests on one lane. The handler is called in arrival order, and its futures are first polled in
+/// that order. Responses that are ready together leave in one write.
 pub(super) async fn serve(
     inner: Arc<Inner>,
     link: Arc<Link>,
@@ -87,7 +87,7 @@ pub(super) async fn serve(
     mut send: quinn::SendStream,
     receive: quinn::RecvStream,
 ) {
-    let Some(door) = inner.door().await else { return };
+    let Some(handler) = inner.door().await else { return };
     let from = link.peer.id;
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let mut running = Unordered::<Running>::default();
@@ -96,23 +96,26 @@ pub(super) async fn serve(
     let mut cancels = BTreeMap::<u64, AbortHandle>::new();
     let mut batch = Vec::new();
     let mut unwritten = Unwritten::default();
-    // All but calls go on after the end of the link, for they have their places in some queue. A commit answers many at once, more
-    // than tokio allows a task in one turn, and those left over would be polled in vain with each turn: they are exempt. Other
-    // tasks have their turn after each batch of answers, and while many requests are read.
+    // Requests other than calls run to completion after the link ends, because they hold positions in queues.
+    //
+    // One commit completes more requests than tokio's cooperative budget allows per poll, and the rest would be polled
+    // without progress, so they are polled unconstrained. Other tasks still run after each batch of responses, and
+    // while many requests are read.
     loop {
         if !open {
-            // Nobody waits for them, and nobody could cancel them any more.
+            // The peer can neither receive responses to these calls nor cancel them.
             std::mem::take(&mut cancels).values().for_each(AbortHandle::abort);
         }
-        // A peer that has filled its window can still cancel.
-        let has_room = running.len() <= ANSWERING_MAX && running_bytes + unwritten.bytes <= ANSWERING_BYTES_MAX;
+        // The limits are inclusive, so that a peer that has filled its window can still send cancellations.
+        let has_capacity = running.len() <= ANSWERING_MAX && running_bytes + unwritten.bytes <= ANSWERING_BYTES_MAX;
         tokio::select! {
             biased;
-            // Calls go on while the peer takes nothing: they have deadlines, and places at instances that others wait for.
+            // Keep polling calls while the peer reads nothing. They have deadlines, and hold slots at instances that
+            // other calls wait for.
             () = unwritten.write(&mut send), if unwritten.bytes > 0 => {}
             Some(first) = unconstrained(running.next()), if !running.is_empty() => {
                 if first.answer.is_some() {
-                    // As for requests, see `pump`.
+                    // Yield so that more responses share the write, as in `write_frames`.
                     tokio::task::yield_now().await;
                 }
                 let mut ready = Some(first);
@@ -127,17 +130,17 @@ pub(super) async fn serve(
                 unwritten.add(&batch);
                 batch.clear();
             }
-            read = reader.next(), if open && has_room => {
+            read = reader.next(), if open && has_capacity => {
                 let reason = match read {
                     Ok(Some(mut frame)) if frame.len() >= HEAD_BYTES => {
                         let bytes = frame.len();
                         let number = frame.get_u64();
                         let flags = frame.get_u8();
                         if flags & FLAG_CANCEL != 0 {
-                            // Its answer may be on the way already: then there is nothing to cancel.
+                            // The call may have finished already, in which case there is nothing to cancel.
                             cancels.remove(&number).iter().for_each(AbortHandle::abort);
                         } else {
-                            let answer = door.request(from, lane, frame);
+                            let answer = handler.request(from, lane, frame);
                             let answer = if lane == Lane::Call {
                                 let (call, cancel) = futures::future::abortable(answer);
                                 cancels.insert(number, cancel);
@@ -160,8 +163,8 @@ pub(super) async fn serve(
                     inner.broken_stream(from, lane, &reason);
                 }
             }
-            // Nothing is read that would say so.
-            _ = link.connection.closed(), if !has_room && !cancels.is_empty() => open = false,
+            // While the stream is not being read, the end of the link must be detected separately.
+            _ = link.connection.closed(), if !has_capacity && !cancels.is_empty() => open = false,
             else => break,
         }
     }

@@ -1,4 +1,4 @@
-//! The bytes of lanes.
+//! Golden bytes of lane frames.
 
 use weft_fuzz::golden;
 
@@ -6,14 +6,14 @@ use super::*;
 
 #[test]
 fn frames_do_not_change() {
-    let room = Arc::new(Semaphore::new(2));
+    let capacity = Arc::new(Semaphore::new(2));
     let outgoing = |number, flags, parts: Parts| Outgoing {
         number,
         flags,
         bytes: parts.iter().map(Bytes::len).sum(),
         parts,
         claim: None,
-        _room: Some(room.clone().try_acquire_owned().expect("there is room")),
+        _room: Some(capacity.clone().try_acquire_owned().expect("a permit is free")),
         _queued: None,
     };
     let parts = vec![Bytes::from_static(b"a request"), vec![7; COPIED_BYTES_MAX + 1].into()];

@@ -2,8 +2,9 @@
 
 use super::*;
 
-/// Answers with the request. Each "never" takes a sender, says by it that it runs, and keeps it until it is cancelled.
-struct Keeps(Mutex<Vec<mpsc::UnboundedSender<()>>>);
+/// Echoes requests. A request that starts with "never" takes a sender, signals on it that it is running, and holds it
+/// until it is cancelled.
+struct Keeps/*=>HoldingHandler*/(Mutex<Vec<mpsc::UnboundedSender<()>>>);
 
 impl Inbound for Keeps {
     fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
@@ -32,7 +33,7 @@ fn frame(number: u64, flags: u8, body: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
+async fn cancels_call_while_caller_reads_no_responses() {
     let ca = authority();
     let config = LinkConfig { stream_window: bytesize::ByteSize::mib(1), ..LinkConfig::default() };
     let a = started_with(config, &ca, me(1, "n1", 1), 0).await.expect("links");
@@ -47,9 +48,9 @@ async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
     let mut answer = vec![0; large.len()];
     receive.read_exact(&mut answer[..1]).await.expect("the answer begins");
     assert_eq!(cancelled.recv().await, Some(()), "it runs");
-    send.write_all(&frame(1, lane::FLAG_CANCEL, b"")).await.expect("there is room");
+    send.write_all(&frame(1, lane::FLAG_CANCEL, b"")).await.expect("the stream has capacity");
     assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(None));
-    receive.read_exact(&mut answer[1..]).await.expect("the answer goes on");
+    receive.read_exact(&mut answer[1..]).await.expect("the rest of the response arrives");
     assert!(answer == large, "it is whole");
 }
 
@@ -62,7 +63,7 @@ async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
         let link = a.links.inner.link_at(b.at()).expect("a link");
         let (mut send, _receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
         let frames: Vec<u8> = (0..count).flat_map(|number| frame(number, 0, b"never")).collect();
-        send.write_all(&frames).await.expect("there is room");
+        send.write_all(&frames).await.expect("the stream has capacity");
         for _ in 0..count {
             assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(Some(())), "it runs");
         }
@@ -72,7 +73,7 @@ async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
 }
 
 #[tokio::test]
-async fn a_call_is_cancelled_also_while_more_wait_than_the_peer_takes() {
+async fn cancels_call_while_window_is_full() {
     for (bytes, taken) in [(5, lane::ANSWERING_MAX), ((1 << 20) - lane::HEAD_BYTES, lane::ANSWERING_BYTES_MAX >> 20)] {
         let (a, b) = pair().await;
         let (kept, mut runs) = mpsc::unbounded_channel();
@@ -96,7 +97,7 @@ async fn a_call_is_cancelled_also_while_more_wait_than_the_peer_takes() {
         assert_eq!(a.links.inner.metrics.calls_held.get(), 4);
         for first in &calls[..3] {
             first.abort();
-            assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "the next has its place");
+            assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "the next call takes the free slot");
         }
         calls.iter().for_each(|call| call.abort());
         assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(None), "none is left of {taken}");

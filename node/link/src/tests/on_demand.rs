@@ -1,9 +1,9 @@
-//! Links with edge nodes: there while they are used.
+//! Links with edge nodes, which exist only while they are used.
 
 use super::*;
 
 /// A node and an edge node that can find each other.
-async fn strangers() -> (Node, Node) {
+async fn strangers/*=>unlinked_pair*/() -> (Node, Node) {
     let ca = authority();
     let core = node(&ca, 1, "n1").await;
     let edge = started(&ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start");
@@ -16,7 +16,7 @@ async fn strangers() -> (Node, Node) {
 }
 
 /// Waits until neither end uses a link.
-async fn apart(one: &Node, other: &Node) {
+async fn apart/*=>wait_until_unlinked*/(one: &Node, other: &Node) {
     let start = Instant::now();
     while !one.links.peers().is_empty() || !other.links.peers().is_empty() {
         assert!(start.elapsed() < TIMEOUT, "the link stays");
@@ -32,12 +32,12 @@ async fn a_link_with_an_edge_node_is_opened_by_either_and_ends_unused() {
     assert!(edge.links.peers().iter().all(|peer| !peer.edge) && core.links.peers()[0].edge);
     apart(&core, &edge).await;
     assert_eq!(edge.ask(core.id(), b"y").await, Ok(Bytes::from_static(b"y")));
-    assert_eq!(core.verdict(&edge), Some((Generation(1), Verdict::Up)), "its end said nothing of the peer");
+    assert_eq!(core.verdict(&edge), Some((Generation(1), Verdict::Up)), "closing an idle link does not change the status");
 }
 
-/// Requests that meet the end of the link go over the next one.
+/// Requests that race with the closing of an idle link use the next link.
 #[tokio::test]
-async fn nobody_notices_that_a_link_ends() {
+async fn closing_idle_link_fails_no_request() {
     let (core, edge) = strangers().await;
     for pause in [950, 1_020, 1_100, 1_500, 1_750] {
         let (one, other) = tokio::join!(core.ask(edge.id(), b"x"), edge.ask(core.id(), b"y"));
@@ -60,20 +60,20 @@ async fn a_watch_keeps_the_link() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_not_there_holds_up_only_the_first() {
+async fn unreachable_peer_delays_only_first_request() {
     let ca = authority();
     let edge = started(&ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start");
-    let nobody = NodeId(9);
+    let absent = NodeId(9);
     edge.links.open_on_demand(Arc::new(|_: NodeId| Some(SocketAddr::from(([127, 0, 0, 1], 9)))));
-    assert_eq!(edge.ask(nobody, b"x").await, Err(LinkError::NotSent(nobody)));
+    assert_eq!(edge.ask(absent, b"x").await, Err(LinkError::NotSent(absent)));
     let start = Instant::now();
-    assert_eq!(edge.ask(nobody, b"x").await, Err(LinkError::NotSent(nobody)));
+    assert_eq!(edge.ask(absent, b"x").await, Err(LinkError::NotSent(absent)));
     assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
 }
 
-/// Its death stays known while it is dialled in vain.
+/// The peer stays marked as dead while dials to it fail.
 #[tokio::test]
-async fn a_peer_that_was_away_is_reached_as_soon_as_it_is_asked_for() {
+async fn restarted_peer_is_redialled_on_demand() {
     let ca = authority();
     let id = NodeId(1);
     let (mut victim, at) = Victim::start(&ca, me(1, "n1", 1), 0).await;
@@ -81,11 +81,11 @@ async fn a_peer_that_was_away_is_reached_as_soon_as_it_is_asked_for() {
     let edge = started_with(config, &ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start");
     edge.links.open_on_demand(Arc::new(move |node: NodeId| (node == id).then_some(at)));
     reached(&edge, id).await;
-    // The wire is laid.
+    // Wait for the TCP liveness connection.
     tokio::time::sleep(Duration::from_millis(100)).await;
     victim.kill();
     edge.until(id, 1, Verdict::Dead).await;
-    // After a few dials it is left alone.
+    // After a few failed dials, the edge node stops dialling.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(edge.links.verdicts().borrow().get(&id), Some(&(Generation(1), Verdict::Dead)));
     let (_successor, _) = Victim::start(&ca, me(1, "n1", 2), at.port()).await;
@@ -93,7 +93,7 @@ async fn a_peer_that_was_away_is_reached_as_soon_as_it_is_asked_for() {
     assert!(took < Duration::from_secs(5), "{took:?}");
 }
 
-/// Asks until there is an answer; how long that took.
+/// Sends requests until one succeeds, and returns how long that took.
 async fn reached(from: &Node, to: NodeId) -> Duration {
     let start = Instant::now();
     while from.ask(to, b"x").await.is_err() {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Sends what is saved to the test.
+/// Sends the saved starts to the test.
 pub(super) struct SavedStarts(pub(super) mpsc::UnboundedSender<Starts>);
 
 impl StartStore for SavedStarts {
