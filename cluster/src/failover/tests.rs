@@ -178,7 +178,7 @@ proptest! {
                     let roll = *roll;
                     let polled = Input::Asked { group, survivors: alone(), voters: vec![[1].into()], took, roll };
                     elections.handle(now, polled, &mut stands);
-                    prop_assert_eq!(!stands.is_empty(), !is_led, "it stands alone where there is no leader");
+                    prop_assert_eq!(!stands.is_empty(), !is_led, "a sole voter starts an election only if the group has no leader");
                 }
             }
             history.push((now_ms, step));

@@ -29,7 +29,7 @@
 //! sequence number at its destination, and a third deletes it after the receipt. A new leader publishes under the same
 //! number, so the copy is stored once.
 //!
-//! **Timers.** The entry that appends a [`Delayed`] event to its partition also ends its ticket, and the entry that
+//! **Timers.** The entry that appends a delayed event to its partition also ends its ticket, and the entry that
 //! appends a schedule's event also advances its tick. A repeated or outdated command therefore has no effect.
 //!
 //! **Retention.** The leader proposes a new start offset. `apply` ignores it if the outbox still needs an earlier

@@ -187,7 +187,7 @@ proptest! {
         let mut bench = Bench::with_groups(&[1, 2, 3]);
         let put_partitions = vec![PutPartition { dedup_window_ms: WINDOW_MS as u32, ..put_partition(1) }];
         bench.apply(ShardEntry { put_partitions, ..ShardEntry::default() });
-        // Each event: its id, when it was stored, and for those that are waited for the outcome of each group.
+        // Per event: its id, its store time, and each group's outcome if a publisher waits for it.
         let mut events: Vec<(u8, i64, Option<BTreeMap<u32, Option<HandledAs>>>)> = Vec::new();
         for step in steps {
             bench.state = State::from_proto(bench.state.to_proto()).unwrap();
