@@ -10,8 +10,8 @@ use prometheus_client::metrics::gauge::Gauge;
 pub struct MemoryBudget {
     bytes_max: i64,
     used: Arc<AtomicI64>,
-    /// What is taken, for people to see; nothing is decided by it.
-    shown: Gauge,
+    /// Reports the reserved bytes as a metric. Decisions use `used` instead.
+    shown/*=>gauge*/: Gauge,
 }
 
 /// Bytes reserved from a budget, which are released on drop.
@@ -21,9 +21,9 @@ pub struct MemoryGrant {
 }
 
 impl MemoryBudget {
-    /// Creates a budget of `bytes_max` bytes. The gauge `shown` reports the reserved bytes.
-    pub fn new(bytes_max: u64, shown: Gauge) -> MemoryBudget {
-        MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), shown }
+    /// Creates a budget of `bytes_max` bytes. The gauge `gauge` reports the reserved bytes.
+    pub fn new(bytes_max: u64, gauge: Gauge) -> MemoryBudget {
+        MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), shown: gauge }
     }
 
     /// Returns an empty grant.
@@ -43,7 +43,7 @@ impl MemoryBudget {
     }
 
     /// Returns the gauge of reserved bytes.
-    pub fn shown(&self) -> Gauge {
+    pub fn shown/*=>gauge*/(&self) -> Gauge {
         self.shown.clone()
     }
 
@@ -58,9 +58,10 @@ impl MemoryGrant {
     pub fn resize(&mut self, bytes: u64) -> bool {
         let Ok(bytes) = i64::try_from(bytes) else { return false };
         let more = bytes - self.bytes;
-        // Added first and looked at then: between the two others may be refused, but the limit holds.
+        // Reserve first and check afterwards. A concurrent reservation may fail spuriously, but the limit is never
+        // exceeded.
         let used = self.budget.used.fetch_add(more, Ordering::Relaxed) + more;
-        assert!(used >= 0, "nobody gives back more than was taken");
+        assert!(used >= 0, "more bytes were released than reserved");
         if more > 0 && used > self.budget.bytes_max {
             self.budget.used.fetch_sub(more, Ordering::Relaxed);
             return false;

@@ -70,7 +70,8 @@ pub fn escape_target(target: &[u8]) -> Vec<u8> {
 
 /// The interim (1xx) responses to one request that have yet to be forwarded. Cheap to clone.
 ///
-/// A push wakes nobody: the consumer must be the task that polls the producer, and check the queue after each poll.
+/// A push wakes no task: the consumer must be the task that polls the producer, and must check the queue after each
+/// poll.
 #[derive(Clone, Default)]
 pub struct InterimResponses(Arc<Mutex<InterimQueue>>);
 

@@ -67,7 +67,7 @@ impl InstanceEndpoint {
     }
 
     /// Returns whether this endpoint matches an instance's record.
-    pub fn is_of(&self, instance: &InstanceRecord) -> bool {
+    pub fn is_of/*=>matches*/(&self, instance: &InstanceRecord) -> bool {
         self.address == instance.address
             && self.tls == instance.tls
             && self.tls_ca_pem == instance.tls_ca_pem
@@ -106,7 +106,7 @@ impl Dialer {
     }
 
     /// Creates a dialer that trusts `roots`.
-    pub fn believing(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
+    pub fn believing/*=>with_roots*/(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
         Dialer { host, roots: Arc::new(roots), certificate: None, thrift_formats: thrift::DetectedFormats::default() }
     }
 
@@ -120,13 +120,13 @@ impl Dialer {
         &self.thrift_formats
     }
 
-    /// Opens a connection for the protocol `speaks`.
+    /// Opens a connection for the protocol `protocol`.
     ///
     /// # Errors
     /// Returns a message if the lookup, the connection or the TLS handshake fails.
-    pub async fn open(&self, endpoint: &InstanceEndpoint, speaks: AppProtocol) -> Result<Connection, String> {
+    pub async fn open(&self, endpoint: &InstanceEndpoint, protocol: AppProtocol) -> Result<Connection, String> {
         let Connection { io, remote } = self.host.connect_to(&endpoint.address).await?;
-        let io = if endpoint.tls { self.secure(io, endpoint, speaks).await? } else { io };
+        let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
         Ok(Connection { io, remote })
     }
 
@@ -146,9 +146,9 @@ impl Dialer {
         &self,
         io: Box<dyn Io>,
         endpoint: &InstanceEndpoint,
-        speaks: AppProtocol,
+        protocol: AppProtocol,
     ) -> Result<Box<dyn Io>, String> {
-        let alpn: &[&[u8]] = match speaks {
+        let alpn: &[&[u8]] = match protocol {
             AppProtocol::Http2 => &[weft_tls::HTTP2],
             AppProtocol::Http1 => &[weft_tls::HTTP1],
             AppProtocol::Other => &[],
@@ -161,8 +161,8 @@ impl Dialer {
         Ok(Box::new(connecting.await.map_err(|error| format!("TLS: {error}"))?))
     }
 
-    /// Who may have signed an instance's certificate: its own CA, or those of `calls.tls_ca`.
-    fn believed(&self, endpoint: &InstanceEndpoint) -> Result<Arc<RootCertStore>, String> {
+    /// Returns the CAs trusted for an instance: those it was registered with, or else those of `calls.tls_ca`.
+    fn believed/*=>trusted_roots*/(&self, endpoint: &InstanceEndpoint) -> Result<Arc<RootCertStore>, String> {
         match endpoint.tls_ca_pem.is_empty() {
             true if self.roots.is_empty() => Err(
                 "no CA is trusted for the instance's certificate: register it with tls_ca_pem, or set calls.tls_ca on its \

@@ -12,12 +12,12 @@ pub use detect::{DetectError, Detector};
 pub use formats::{DetectedFormats, Registration};
 pub use probe::{ProbeError, ProbeResponse, call_without_arguments};
 
-/// THeader's number of the compact protocol; binary has 0.
+/// THeader's ID for the compact protocol. The binary protocol's is 0.
 const HEADER_COMPACT: u32 = 2;
 
 /// Returns the instance's Thrift protocol. The default is binary.
-pub fn protocol(speaks: &ThriftInstance) -> Protocol {
-    match speaks.protocol() {
+pub fn protocol(format: &ThriftInstance) -> Protocol {
+    match format.protocol() {
         ThriftProtocol::Unspecified | ThriftProtocol::Binary => Protocol::Binary,
         ThriftProtocol::Compact => Protocol::Compact,
         ThriftProtocol::Json => Protocol::Json,
@@ -25,8 +25,8 @@ pub fn protocol(speaks: &ThriftInstance) -> Protocol {
 }
 
 /// Returns the instance's Thrift transport. The default is framed.
-pub fn transport(speaks: &ThriftInstance) -> Transport {
-    match speaks.transport() {
+pub fn transport(format: &ThriftInstance) -> Transport {
+    match format.transport() {
         ThriftTransport::Unspecified | ThriftTransport::Framed => Transport::Framed,
         ThriftTransport::Unframed => Transport::Unframed,
         ThriftTransport::Header => Transport::Header,
@@ -45,8 +45,8 @@ pub fn has_theader(transport: ThriftTransport) -> bool {
 }
 
 /// Returns a method's name on the wire, prefixed with the service if the instance is multiplexed.
-pub fn method(speaks: &ThriftInstance, service: &str, method: &str) -> String {
-    if speaks.multiplexed { format!("{service}:{method}") } else { method.to_owned() }
+pub fn method(format: &ThriftInstance, service: &str, method: &str) -> String {
+    if format.multiplexed { format!("{service}:{method}") } else { method.to_owned() }
 }
 
 /// Wraps a message in the instance's transport. `headers` are sent only with THeader and HTTP.

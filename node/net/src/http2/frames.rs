@@ -1,6 +1,6 @@
 //! Inspects passing HTTP/2 frames for information that the h2 crate does not expose.
 
-/// Length, type, flags, stream. Source: RFC 9113 §4.1.
+/// The size of a frame header: length, type, flags and stream ID. Source: RFC 9113 §4.1.
 pub(super) const HEAD_BYTES: usize = 9;
 /// Types of frames. Source: RFC 9113 §6.
 const DATA: u8 = 0;
@@ -11,32 +11,32 @@ const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
-/// One that nobody knows, and everybody ignores (§5.5).
+/// An unassigned frame type, which receivers must ignore (RFC 9113 §5.5).
 const UNKNOWN: u8 = 0xff;
 /// The flag of a PING acknowledgement. Source: RFC 9113 §6.7.
 const ACK: u8 = 1;
-/// What a client sends before its first frame. Source: RFC 9113 §3.4.
+/// The size of the client preface. Source: RFC 9113 §3.4.
 const PREFACE_BYTES: usize = 24;
 /// The window that each connection begins with. Source: RFC 9113 §6.9.2.
 const WINDOW_BYTES_START: i64 = 65_535;
 /// Settings. Source: RFC 9113 §6.5.2.
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
-/// The highest stream that there can be. Source: RFC 9113 §5.1.1.
+/// The highest valid stream ID. Source: RFC 9113 §5.1.1.
 const STREAM_MAX: u32 = u32::MAX >> 1;
 
-/// What has passed in one direction so far.
+/// An incremental parser that collects statistics of the frames in one direction.
 #[derive(Debug)]
-pub(super) struct Frames {
+pub(super) struct Frames/*=>FrameStats*/ {
     /// RST_STREAM frames.
     pub(super) resets: u64,
-    /// Bytes of the largest header block, as it is sent: a HEADERS frame with its CONTINUATIONs.
-    pub(super) block_bytes_most: usize,
-    /// Bytes of DATA frames, padding included: what the receiver's windows count.
+    /// The encoded size of the largest header block: a HEADERS frame and its CONTINUATION frames.
+    pub(super) block_bytes_most/*=>largest_block_bytes*/: usize,
+    /// The bytes of DATA frames, including padding, as flow control counts them.
     pub(super) data_bytes: u64,
-    /// What WINDOW_UPDATE frames have added to the connection's window, for the other direction.
+    /// The total of the connection-level WINDOW_UPDATE frames, which apply to the opposite direction.
     pub(super) window_bytes: u64,
-    /// Streams that the sender allows the other end to have open, and bytes of their headers.
+    /// The sender's limits on its peer's concurrent streams and header list size.
     pub(super) streams_max: u32,
     pub(super) header_bytes_max: u32,
     /// The highest stream ID in a HEADERS frame.
@@ -48,13 +48,13 @@ pub(super) struct Frames {
     has_goaway: bool,
     block_bytes: usize,
     head: [u8; HEAD_BYTES],
-    /// Bytes of `head` that are there.
+    /// The number of bytes of `head` that have been read.
     head_bytes: usize,
-    /// Bytes of the payload that are to come.
+    /// The remaining bytes of the current payload.
     payload: usize,
-    /// Bytes of each field that is read of the payload; 0: none is.
+    /// The size of each field to parse from the current payload, or 0 to skip it.
     field_size: u8,
-    /// The field so far, and its bytes that are there.
+    /// The partly read field, and the number of its bytes that have been read.
     field: u64,
     field_bytes: u8,
 }
@@ -84,12 +84,12 @@ impl Default for Frames {
 }
 
 impl Frames {
-    /// Those of a client, which sends its preface first.
-    pub(super) fn of_client() -> Frames {
+    /// Creates the parser for a client's frames, which follow its preface.
+    pub(super) fn of_client/*=>for_client*/() -> Frames {
         Frames { payload: PREFACE_BYTES, ..Frames::default() }
     }
 
-    /// Takes the bytes that come next.
+    /// Parses the next bytes of the connection.
     pub(super) fn read(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.payload > 0 {
@@ -111,12 +111,12 @@ impl Frames {
         }
     }
 
-    /// Bytes that are to come of the frame that has begun; of one whose head is cut, those of the head.
+    /// Returns the remaining bytes of the current frame header if it is incomplete, and otherwise of the payload.
     pub(super) fn left(&self) -> usize {
         if self.head_bytes > 0 { HEAD_BYTES - self.head_bytes } else { self.payload }
     }
 
-    /// A frame of this type begins.
+    /// Records the start of a frame of type `kind`.
     fn begin(&mut self, kind: u8) {
         let of_connection = self.head[5..] == [0; 4];
         self.field_size = match kind {
@@ -140,7 +140,7 @@ impl Frames {
         self.block_bytes_most = self.block_bytes_most.max(self.block_bytes);
     }
 
-    /// Bytes of a frame's payload.
+    /// Parses part of the current frame's payload.
     fn pass(&mut self, bytes: &[u8]) {
         for byte in bytes {
             if self.field_size == 0 {
@@ -182,7 +182,7 @@ pub(super) fn mask_late_window(head: &mut [u8; HEAD_BYTES], last_stream: u32) {
     }
 }
 
-/// Bytes that the sender of `data` may still send on the connection, as the receiver's `updates` have it.
+/// Returns the remaining connection window, given the total bytes of `data` sent and of window `updates` received.
 pub(super) fn window_left(data: u64, updates: u64) -> i64 {
     WINDOW_BYTES_START + updates as i64 - data as i64
 }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_told_however_the_bytes_are_cut() {
+    fn parses_frames_in_any_chunking() {
         let headers = [frame(1, &[1; 5]), frame(1, &[1; 20]), frame(9, &[9; 7]), frame(9, &[9; 4]), frame(1, &[1; 9])];
         let others =
             [frame_on(0, 4, &[]), frame(3, &[0; 4]), frame(0, &[3; 300]), frame(3, &[3; 4]), frame(6, &[3; 8])];
@@ -233,7 +233,7 @@ mod tests {
             let mut cut = Frames::default();
             whole.read(input);
             input.chunks(3).for_each(|chunk| cut.read(chunk));
-            assert_eq!((whole.data_bytes, whole.resets), (cut.data_bytes, cut.resets), "however it is cut");
+            assert_eq!((whole.data_bytes, whole.resets), (cut.data_bytes, cut.resets), "chunking must not matter");
         });
     }
 }

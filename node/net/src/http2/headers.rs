@@ -7,7 +7,7 @@ use http::header::{self, HeaderName};
 use http::{HeaderMap, Request, Uri};
 
 /// Connection-specific HTTP/1.1 request headers, which HTTP/2 forbids or represents differently.
-pub const OF_CONNECTION: [HeaderName; 8] = [
+pub const OF_CONNECTION/*=>CONNECTION_HEADERS*/: [HeaderName; 8] = [
     header::CONNECTION,
     header::EXPECT,
     header::HOST,
@@ -18,8 +18,8 @@ pub const OF_CONNECTION: [HeaderName; 8] = [
     HeaderName::from_static("keep-alive"),
 ];
 
-/// What a header counts beside its name and its value.
-const BESIDE_BYTES: usize = 32;
+/// The overhead that HTTP/2 counts for each header, in addition to its name and value.
+const BESIDE_BYTES/*=>HEADER_OVERHEAD_BYTES*/: usize = 32;
 
 /// Returns the size of headers as HTTP/2 counts it: names, values and 32 bytes per header.
 ///

@@ -13,7 +13,7 @@ use http::HeaderMap;
 
 use super::SendWindow;
 
-/// What is taken at once of a window that streams share.
+/// The maximum number of bytes that a stream takes from a shared window at a time.
 const PART_BYTES_MAX: usize = 16 << 10;
 
 /// The reason why a body cannot be sent.
@@ -35,7 +35,7 @@ impl From<h2::Error> for BodySendError {
 pub struct SendBody {
     stream: SendStream<Bytes>,
     timeout: Option<Duration>,
-    /// Shared with the other streams of the connection, if there is one, and what this one has sent.
+    /// The window shared with the connection's other streams, if any, and the bytes that this stream has taken from it.
     window: Option<Arc<SendWindow>>,
     sent: u64,
     ended: bool,
@@ -74,12 +74,12 @@ impl SendBody {
     /// `Gone` or `Stalled`. The number of bytes sent is then unknown.
     pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), BodySendError> {
         while !data.is_empty() {
-            let room = match self.ready_capacity(data.len()) {
+            let capacity_bytes = match self.ready_capacity(data.len()) {
                 // Boxed, because every call holds and moves several of these futures, and few have to wait.
                 0 => Box::pin(self.wait_for_capacity(data.len())).await?,
                 capacity => capacity,
             };
-            let part = data.split_to(room.min(data.len()));
+            let part = data.split_to(capacity_bytes.min(data.len()));
             self.send(part, end && data.is_empty())?;
             if data.is_empty() {
                 return Ok(());
@@ -143,24 +143,24 @@ impl SendBody {
         }
     }
 
-    /// Room for some of so many bytes that the other streams of the connection can spare.
-    async fn shared_room(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
+    /// Waits until up to `bytes` are available in both the stream's window and the shared one.
+    async fn shared_room/*=>wait_for_shared_window*/(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
         let known_bytes = self.sent + bytes as u64;
         let mut needed = pin!(window.needed());
         loop {
-            // Made before the look, so that no room comes unheard in between.
+            // Subscribe before checking, so that a window update in between is not missed.
             let grown = window.grown();
-            let room = tokio::select! {
+            let capacity_bytes = tokio::select! {
                 biased;
-                room = self.room(bytes.min(PART_BYTES_MAX)) => room?,
+                capacity_bytes = self.room(bytes.min(PART_BYTES_MAX)) => capacity_bytes?,
                 () = &mut needed => break,
             };
-            let taken = window.take(known_bytes, room.min(bytes));
+            let taken = window.take(known_bytes, capacity_bytes.min(bytes));
             if taken > 0 {
                 self.sent += taken as u64;
                 return Ok(taken);
             }
-            // What it was given of the connection's window is for others.
+            // Return the capacity that h2 assigned, so that other streams can use it.
             self.stream.reserve_capacity(0);
             tokio::select! {
                 biased;
@@ -173,26 +173,26 @@ impl SendBody {
         Err(BodySendError::Stalled)
     }
 
-    /// Room for some of so many bytes.
-    async fn room(&mut self, bytes: usize) -> Result<usize, BodySendError> {
+    /// Waits until the stream has capacity for some of `bytes`, and returns the capacity.
+    async fn room/*=>wait_for_stream_window*/(&mut self, bytes: usize) -> Result<usize, BodySendError> {
         let stream = &mut self.stream;
         let timeout = self.timeout;
         stream.reserve_capacity(bytes);
         if stream.capacity() > 0 {
             return Ok(stream.capacity());
         }
-        let made = poll_fn(|cx| {
+        let granted = poll_fn(|cx| {
             loop {
                 match std::task::ready!(stream.poll_capacity(cx)) {
                     Some(Ok(0)) => {}
-                    Some(Ok(room)) => return Poll::Ready(Ok(room)),
+                    Some(Ok(capacity_bytes)) => return Poll::Ready(Ok(capacity_bytes)),
                     Some(Err(_)) | None => return Poll::Ready(Err(BodySendError::Gone)),
                 }
             }
         });
         match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, made).await.unwrap_or(Err(BodySendError::Stalled)),
-            None => made.await,
+            Some(timeout) => tokio::time::timeout(timeout, granted).await.unwrap_or(Err(BodySendError::Stalled)),
+            None => granted.await,
         }
     }
 }
@@ -204,12 +204,12 @@ mod tests {
     #[tokio::test]
     async fn a_small_request_does_not_wait_until_its_head_is_written() {
         let (near, _far) = tokio::io::duplex(1 << 10);
-        // Nobody drives it.
+        // The connection is never polled, so nothing is written.
         let (sender, _connection) = h2::client::handshake(near).await.expect("the preface fits");
         let window = SendWindow::new(Arc::default());
         let is_taken = |bytes: usize| {
             let head = http::Request::post("http://instance/t.Echo/Unary").body(()).expect("it is a request");
-            let (_answer, stream) = sender.clone().send_request(head, false).expect("the connection is open");
+            let (_response, stream) = sender.clone().send_request(head, false).expect("the connection is open");
             SendBody::sharing(stream, window.clone()).data(vec![0; bytes].into(), true).now_or_never().is_some()
         };
         assert_eq!([100, 16 << 10, (16 << 10) + 1].map(is_taken), [true, true, false]);

@@ -12,23 +12,24 @@ use super::IoStats;
 
 /// A request of fewer bytes is small and can use the reserve. A full DATA frame of the default size is not small, because more
 /// usually follows.
-const FREE_BYTES: u64 = 16 << 10;
-/// The part of the window that is left to them. The other end makes room anew once it has read half of the window, so it must
-/// be less than half.
+const FREE_BYTES/*=>SMALL_REQUEST_BYTES*/: u64 = 16 << 10;
+/// One part in this many of the window is reserved for small requests. It must be less than half, because a peer sends
+/// a window update only after it has read half of the window.
 const RESERVED_PART: i64 = 4;
 
 /// The send window of one connection.
 #[derive(Debug)]
 pub struct SendWindow {
     stats: Arc<IoStats>,
-    /// Bytes that were handed to the connection, and how many of them when it had last written all.
+    /// The total bytes handed to the connection, and the value of that total when the connection last had nothing left
+    /// to write.
     handed: AtomicU64,
     written: AtomicU64,
-    /// The most that the other end has ever taken at one time.
+    /// The largest send window that the peer has granted.
     largest: AtomicI64,
-    /// There is more room than what is left to small calls.
+    /// Notified when the window exceeds the reserve.
     grown: Notify,
-    /// The room of those that wait is needed for others.
+    /// Notified to abort the waiting streams, because their capacity is needed for others.
     needed: Notify,
 }
 
@@ -58,7 +59,8 @@ impl SendWindow {
 
     /// Marks the end of a poll. `handed` is the result of [`SendWindow::turn_begins`].
     pub fn turn_ends(&self, handed: u64) {
-        // Some may have been dropped with their streams: they take no room any more.
+        // Unless writes are blocked, all handed data has been written or was dropped with its stream, so none is
+        // pending.
         if !self.stats.is_blocked() {
             self.written.store(handed, Ordering::Release);
         }
@@ -93,18 +95,18 @@ impl SendWindow {
         known_bytes <= FREE_BYTES && !self.is_stalled() && self.take(0, bytes) == bytes
     }
 
-    /// Wakes when there may be room again.
+    /// Resolves when capacity may be available again.
     pub(super) fn grown(&self) -> impl Future<Output = ()> + '_ {
         self.grown.notified()
     }
 
-    /// Wakes when the room of those that wait is needed.
+    /// Resolves when the waiting streams must be aborted.
     pub(super) fn needed(&self) -> impl Future<Output = ()> + '_ {
         self.needed.notified()
     }
 
-    /// Bytes beside those that are left to small calls, when so many have been handed over.
-    fn open(&self, handed: u64) -> i64 {
+    /// Returns the free window beyond the reserve, given that `handed` bytes have been handed to the connection.
+    fn open/*=>unreserved_bytes*/(&self, handed: u64) -> i64 {
         let waiting = handed.saturating_sub(self.written.load(Ordering::Acquire));
         let left = self.stats.may_go_bytes() - i64::try_from(waiting).unwrap_or(i64::MAX);
         left - self.largest.load(Ordering::Relaxed) / RESERVED_PART
@@ -116,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_sent_much_leaves_room_to_who_has_not() {
-        // No frame has passed: the window is what each connection begins with.
+    fn large_requests_leave_the_reserve_to_small_ones() {
+        // No frames have been exchanged, so the window has its initial size.
         let window = SendWindow::new(Arc::default());
         let all = 65_535;
         let reserved = 65_535 / 4;
@@ -125,7 +127,7 @@ mod tests {
         assert!(window.is_stalled());
         assert_eq!(window.take(FREE_BYTES, 1), 0);
         assert_eq!((window.take(100, 100), window.take(FREE_BYTES - 1, 5)), (100, 5));
-        // Nothing was written: all of it went with its streams.
+        // Nothing was written, as if the data had been dropped with its streams.
         window.turn_ends(window.turn_begins());
         assert!(!window.is_stalled());
         assert_eq!(window.take(1 << 20, 1 << 20), all - reserved);

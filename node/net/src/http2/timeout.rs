@@ -10,7 +10,7 @@ use weft_cluster::registry::names;
 /// The header's name.
 pub const NAME: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// The most that 8 digits say.
+/// The largest value that fits in 8 digits.
 const VALUE_MAX: u64 = 99_999_999;
 
 /// Returns a request's timeout, or `None` if the header is absent or invalid.
@@ -25,10 +25,10 @@ pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
 pub fn read(value: &HeaderValue) -> Result<Duration, String> {
     let bytes = value.as_bytes();
     let shown = || names::shown(&String::from_utf8_lossy(bytes));
-    let wrong = || format!("grpc-timeout is {}: use 1 to 8 digits and one of H, M, S, m, u, n", shown());
-    let (unit, digits) = bytes.split_last().ok_or_else(wrong)?;
+    let invalid = || format!("grpc-timeout is {}: use 1 to 8 digits and one of H, M, S, m, u, n", shown());
+    let (unit, digits) = bytes.split_last().ok_or_else(invalid)?;
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
-        return Err(wrong());
+        return Err(invalid());
     }
     let count = digits.iter().fold(0, |count, digit| count * 10 + u64::from(digit - b'0'));
     match unit {
@@ -38,7 +38,7 @@ pub fn read(value: &HeaderValue) -> Result<Duration, String> {
         b'm' => Ok(Duration::from_millis(count)),
         b'u' => Ok(Duration::from_micros(count)),
         b'n' => Ok(Duration::from_nanos(count)),
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 

@@ -21,10 +21,10 @@ pub struct IoStats {
     written_bytes: AtomicU64,
     resets: AtomicU64,
     blocked: AtomicBool,
-    /// HTTP/2's windows of the connection, by who sends the data.
-    theirs: Window,
-    ours: Window,
-    /// What the other end's HTTP/2 settings allow.
+    /// The HTTP/2 connection windows for data from the peer, and for data to it.
+    theirs/*=>receive_window*/: Window,
+    ours/*=>send_window*/: Window,
+    /// The limits in the peer's HTTP/2 settings.
     streams_max: AtomicU32,
     header_bytes_max: AtomicU32,
 }
@@ -44,7 +44,7 @@ impl Default for IoStats {
     }
 }
 
-/// What has passed of data in one direction, and of room for it in the other.
+/// A flow control window: the total data in one direction, and the total window updates in the other.
 #[derive(Debug, Default)]
 struct Window {
     data_bytes: AtomicU64,
@@ -76,12 +76,12 @@ impl IoStats {
     }
 
     /// Returns the remaining receive window of the HTTP/2 connection in bytes.
-    pub fn may_come_bytes(&self) -> i64 {
+    pub fn may_come_bytes/*=>receive_window_bytes*/(&self) -> i64 {
         self.theirs.left()
     }
 
-    /// Bytes of data that the other end takes on its HTTP/2 connection before it has read more of them.
-    pub(crate) fn may_go_bytes(&self) -> i64 {
+    /// Returns the remaining send window of the HTTP/2 connection in bytes.
+    pub(crate) fn may_go_bytes/*=>send_window_bytes*/(&self) -> i64 {
         self.ours.left()
     }
 
@@ -100,7 +100,7 @@ impl IoStats {
         self.blocked.load(Ordering::Relaxed)
     }
 
-    fn came(&self, frames: &Frames) {
+    fn came/*=>record_received*/(&self, frames: &Frames) {
         self.resets.store(frames.resets, Ordering::Relaxed);
         self.theirs.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
         self.ours.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
@@ -108,13 +108,13 @@ impl IoStats {
         self.header_bytes_max.store(frames.header_bytes_max, Ordering::Relaxed);
     }
 
-    fn went(&self, frames: &Frames) {
+    fn went/*=>record_sent*/(&self, frames: &Frames) {
         self.ours.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
         self.theirs.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
     }
 
-    /// Counts what the system has said to a write.
-    pub(super) fn counted(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    /// Records the result of a socket write, and returns it.
+    pub(super) fn counted/*=>record_write*/(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match &written {
             Poll::Ready(Ok(bytes)) => {
                 self.written_bytes.fetch_add(*bytes as u64, Ordering::Release);
@@ -130,22 +130,22 @@ impl IoStats {
 /// A connection that counts its traffic and can replay bytes that were read for protocol detection.
 pub struct MeteredIo {
     out: WriteBuffer,
-    /// What is read before anything of the connection.
+    /// Bytes to return before reading from the connection.
     first: Bytes,
-    /// The frames that come and those that go, if it is HTTP/2.
+    /// The parsers of incoming and outgoing frames, if the connection uses HTTP/2.
     frames: Option<(Frames, Frames)>,
-    /// The other end is a client: the streams are its.
-    serves: bool,
+    /// Whether this side is the server, so that the peer opens the streams.
+    serves/*=>is_server*/: bool,
     /// The last stream that the client opened before it acknowledged the shutdown PING.
     last_stream: Option<u32>,
-    /// The next frame's head, as far as it has come, where each is looked at.
+    /// The partly read header of the next frame. Used only during a graceful shutdown.
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
-    /// The largest header block that may come, as it is sent, and what is said of a larger one.
+    /// The maximum encoded size of an incoming header block, and the error message for a larger one.
     block_bytes_max: usize,
     block_rule: &'static str,
     stats: Arc<IoStats>,
-    /// Tells that nobody has this any more.
+    /// Cancels a token when this connection is dropped.
     _dropped: Option<DropGuard>,
 }
 
@@ -187,13 +187,13 @@ impl MeteredIo {
     }
 
     /// Inspects frames of an HTTP/2 client, starting after the replayed bytes.
-    pub fn of_http2_client(self) -> MeteredIo {
+    pub fn of_http2_client/*=>for_http2_client*/(self) -> MeteredIo {
         MeteredIo { frames: Some(Default::default()), serves: true, ..self }
     }
 
     /// Inspects frames of an HTTP/2 server. An encoded header block over `bytes_max` bytes fails the connection with the
     /// message `rule`.
-    pub fn of_http2_server(self, bytes_max: usize, rule: &'static str) -> MeteredIo {
+    pub fn of_http2_server/*=>for_http2_server*/(self, bytes_max: usize, rule: &'static str) -> MeteredIo {
         let frames = Some((Frames::default(), Frames::of_client()));
         MeteredIo { frames, block_bytes_max: bytes_max, block_rule: rule, ..self }
     }
@@ -212,8 +212,8 @@ impl MeteredIo {
 impl MeteredIo {
     /// Returns the incoming frames if this is a server that is shutting down gracefully.
     fn leaving(&mut self) -> Option<&mut Frames> {
-        let (come, went) = self.frames.as_mut()?;
-        (self.serves && went.shutdown_ping.is_some()).then_some(come)
+        let (incoming, outgoing) = self.frames.as_mut()?;
+        (self.serves && outgoing.shutdown_ping.is_some()).then_some(incoming)
     }
 
     /// During a graceful shutdown, inspects each frame header before h2 reads it.
@@ -222,7 +222,7 @@ impl MeteredIo {
     /// connection with all its calls. h2 stops accepting streams when it reads the acknowledgement of its shutdown PING, and reads
     /// further frames before it writes the final GOAWAY, so masking has to start at that acknowledgement.
     fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.first.is_empty() || self.leaving().is_none_or(|come| come.left() > 0) {
+        if !self.first.is_empty() || self.leaving().is_none_or(|incoming| incoming.left() > 0) {
             return Poll::Ready(Ok(()));
         }
         while self.head_bytes < HEAD_BYTES {
@@ -236,14 +236,14 @@ impl MeteredIo {
         }
         let mut head = self.head;
         self.head_bytes = 0;
-        if let Some((come, went)) = &mut self.frames {
-            if come.ping_ack == went.shutdown_ping {
-                self.last_stream.get_or_insert(come.highest_stream);
+        if let Some((incoming, outgoing)) = &mut self.frames {
+            if incoming.ping_ack == outgoing.shutdown_ping {
+                self.last_stream.get_or_insert(incoming.highest_stream);
             }
             if let Some(last_stream) = self.last_stream {
                 frames::mask_late_window(&mut head, last_stream);
             }
-            come.read(&head);
+            incoming.read(&head);
         }
         self.stats.read_bytes.fetch_add(HEAD_BYTES as u64, Ordering::Relaxed);
         self.first = Bytes::copy_from_slice(&head);
@@ -263,11 +263,11 @@ impl AsyncRead for MeteredIo {
         let before = buffer.filled().len();
         let polled = match wire.leaving() {
             None => Pin::new(&mut wire.out).poll_read(cx, buffer),
-            // The client has hung up before another frame.
-            Some(come) if come.left() == 0 => return Poll::Ready(Ok(())),
-            // Up to the end of the frame.
-            Some(come) => {
-                let mut part = ReadBuf::new(buffer.initialize_unfilled_to(come.left().min(buffer.remaining())));
+            // The client closed the connection between frames.
+            Some(incoming) if incoming.left() == 0 => return Poll::Ready(Ok(())),
+            // Read no further than the end of the frame, so that the next header can be inspected.
+            Some(incoming) => {
+                let mut part = ReadBuf::new(buffer.initialize_unfilled_to(incoming.left().min(buffer.remaining())));
                 let polled = Pin::new(&mut wire.out).poll_read(cx, &mut part);
                 let bytes = part.filled().len();
                 buffer.advance(bytes);
@@ -335,10 +335,11 @@ mod tests {
     const GOAWAY: [u8; 17] = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     const PING_ACK: [u8; 17] = [0, 0, 8, 6, 1, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
-    /// Of stream 1.
+    /// A window update for stream 1.
     const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 1, 0, 0, 0, 9];
 
-    /// Who has said that no stream of the other end is looked at still has streams of its own.
+    /// Only a server masks late frames. A client that sends GOAWAY still has its own streams, which need their window
+    /// updates.
     #[tokio::test]
     async fn only_streams_that_a_client_opens_can_be_too_late() {
         for (serves, kind) in [(true, 0xff), (false, 8)] {
@@ -346,13 +347,13 @@ mod tests {
             let wire = MeteredIo::new(Box::new(far));
             let mut wire = if serves { wire.of_http2_client() } else { wire.of_http2_server(100, "") };
             if !serves {
-                wire.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("there is room");
+                wire.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("a write");
             }
-            wire.write_all(&[GOAWAY, PING].concat()).await.expect("there is room");
-            near.write_all(&[&PING_ACK[..], &WINDOW_UPDATE].concat()).await.expect("there is room");
+            wire.write_all(&[GOAWAY, PING].concat()).await.expect("a write");
+            near.write_all(&[&PING_ACK[..], &WINDOW_UPDATE].concat()).await.expect("a write");
             drop(near);
             let mut read = Vec::new();
-            wire.read_to_end(&mut read).await.expect("it ends in order");
+            wire.read_to_end(&mut read).await.expect("an orderly close");
             let read = read.strip_prefix(&PING_ACK).expect("the acknowledgement is unchanged");
             assert_eq!((read.len(), read[3]), (WINDOW_UPDATE.len(), kind), "serves: {serves}");
         }

@@ -1,7 +1,7 @@
 //! Coalesces a connection's writes during one poll, so that many frames leave in one system call.
 //!
-//! The h2 crate writes each DATA frame of 256 bytes or more separately, and what follows it, including trailers, in another
-//! write.
+//! The h2 crate writes each DATA frame of 256 bytes or more separately, and the frames that follow it, including trailers, in
+//! another write.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::io::{self, IoSlice};
@@ -29,9 +29,9 @@ struct Wire {
     stats: Arc<IoStats>,
     waiting: BytesMut,
     gathers: bool,
-    /// Something was written that has not been flushed: over TLS it may wait below.
+    /// Whether data has been written since the last flush. The TLS layer may still be buffering it.
     owes_flush: bool,
-    /// It failed while nobody looked.
+    /// An error from `send`, which the next write returns.
     broken: Option<io::Error>,
 }
 
@@ -124,7 +124,7 @@ impl Wire {
         self.stats.counted(Pin::new(&mut self.io).poll_write_vectored(cx, parts))
     }
 
-    /// Writes what waits.
+    /// Writes the buffered bytes.
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
             let written = ready!(self.stats.counted(Pin::new(&mut self.io).poll_write(cx, &self.waiting)))?;
@@ -157,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes so many bytes with each write, and counts the writes; after `broken` of them there is an error.
+    /// A fake socket that accepts up to `at_once` bytes per write, counts writes, and fails after `broken` of them.
     struct Socket {
         taken: Arc<Mutex<Vec<u8>>>,
         writes: Arc<AtomicUsize>,
@@ -197,7 +197,7 @@ mod tests {
         }
     }
 
-    struct World {
+    struct World/*=>Fixture*/ {
         outbox: WriteBuffer,
         stats: Arc<IoStats>,
         taken: Arc<Mutex<Vec<u8>>>,
@@ -205,7 +205,7 @@ mod tests {
         flushes: Arc<AtomicUsize>,
     }
 
-    fn world(at_once: usize, broken: usize) -> World {
+    fn world/*=>fixture*/(at_once: usize, broken: usize) -> World {
         let taken = Arc::default();
         let writes = Arc::default();
         let stats = Arc::new(IoStats::default());
@@ -218,7 +218,7 @@ mod tests {
     }
 
     impl World {
-        /// Writes all of it, in two parts, and flushes.
+        /// Writes all of `data` with vectored writes of two slices, and flushes.
         async fn write(&self, data: &[u8]) -> io::Result<()> {
             let mut rest = data;
             while !rest.is_empty() {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_gathered_leaves_in_one_write() {
+    async fn gathered_data_is_sent_in_one_write() {
         let world = world(usize::MAX, usize::MAX);
         world.write(b"at once, ").await.expect("taken");
         assert_eq!(world.writes.load(Ordering::Relaxed), 1);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn much_is_not_kept_and_the_order_stays() {
+    async fn large_writes_bypass_the_buffer_in_order() {
         for at_once in [1, 1_000, 40_000, usize::MAX] {
             let world = world(at_once, usize::MAX);
             let data: Vec<u8> = (0..100_000u32).map(|at| at as u8).collect();
@@ -269,13 +269,13 @@ mod tests {
             }
             assert_eq!(world.flushes.load(Ordering::Relaxed), 0);
             world.send().await;
-            assert_eq!(world.flushes.load(Ordering::Relaxed), 1, "what went out directly, too");
+            assert_eq!(world.flushes.load(Ordering::Relaxed), 1, "unbuffered writes are flushed too");
             assert!(*world.taken.lock() == data, "{at_once} at once");
         }
     }
 
     #[tokio::test]
-    async fn a_failure_is_told_to_who_writes_next() {
+    async fn send_error_is_returned_by_next_write() {
         let world = world(usize::MAX, 1);
         world.outbox.gather();
         world.write(b"one").await.expect("taken");

@@ -179,8 +179,8 @@ impl Detector<'_> {
             probe::send(&mut writer, &[preamble, &request].concat()).await?;
             let mut response = pin!(probe::receive(&mut reader, format));
             let is_http = super::transport(format) == Transport::Http;
-            let patience = if is_http { HTTP_HALF_CLOSE_AFTER } else { HALF_CLOSE_AFTER };
-            if let Ok(response) = timeout(patience, &mut response).await {
+            let half_close_after = if is_http { HTTP_HALF_CLOSE_AFTER } else { HALF_CLOSE_AFTER };
+            if let Ok(response) = timeout(half_close_after, &mut response).await {
                 return response;
             }
             // If this fails the server has closed the connection, which the read reports.
