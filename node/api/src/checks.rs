@@ -64,8 +64,8 @@ fn invalid(message: impl Into<String>) -> Error {
 }
 
 /// Checks the name of a namespace, group or other resource. Topics have their own rule: see [`topic`].
-pub fn name(what: &str, name: &str) -> Result<(), Error> {
-    names::check(what, name).map_err(invalid)
+pub fn name(kind: &str, name: &str) -> Result<(), Error> {
+    names::check(kind, name).map_err(invalid)
 }
 
 /// Checks the names of a namespace and a topic. An empty namespace means `default`.
@@ -116,9 +116,9 @@ pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
         ("subject", &event.subject),
         ("datacontenttype", &event.datacontenttype),
     ];
-    for (what, value) in attributes {
+    for (field, value) in attributes {
         if value.len() > ATTRIBUTE_BYTES_MAX {
-            return Err(too_long(what, value.len(), ATTRIBUTE_BYTES_MAX));
+            return Err(too_long(field, value.len(), ATTRIBUTE_BYTES_MAX));
         }
     }
     if event.time_ms < TIME_MS_MIN {
@@ -138,9 +138,9 @@ pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
     headers(event)
 }
 
-fn too_long(what: &str, bytes: usize, bytes_max: usize) -> Error {
-    let message = format!("the event's {what} has {bytes} bytes; at most {bytes_max} are allowed");
-    over(ErrorCode::TooLarge, format!("{}_bytes_max", what.replace(' ', "_")), bytes_max as u64, message)
+fn too_long(field: &str, bytes: usize, bytes_max: usize) -> Error {
+    let message = format!("the event's {field} has {bytes} bytes; at most {bytes_max} are allowed");
+    over(ErrorCode::TooLarge, format!("{}_bytes_max", field.replace(' ', "_")), bytes_max as u64, message)
 }
 
 fn headers(event: &Event) -> Result<(), Error> {
@@ -239,7 +239,7 @@ pub fn group_start(start: i32) -> Result<StartAt, Error> {
 
 /// Checks a subscriber's filter expression. An empty string means no filter.
 pub fn filter(text: &str) -> Result<(), Error> {
-    Filter::parse_any(text).map(drop).map_err(|wrong| invalid(wrong.to_string()))
+    Filter::parse_any(text).map(drop).map_err(|cause| invalid(cause.to_string()))
 }
 
 /// Checks a new group's ack deadline, in milliseconds. Returns `None` if the default applies.

@@ -1,4 +1,4 @@
-//! The heartbeat timer of a stream, which lets a client tell an idle node from a silent one.
+//! The heartbeat timer of a stream, which lets a client distinguish an idle stream from an unresponsive node.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,7 +1,15 @@
-//! Protocol code that all frontends share.
+//! Protocol code that all frontends share, so that every protocol validates requests and reports errors in the same
+//! way.
 //!
-//! [`checks`] validates client requests. [`status()`] and [`Problem`] encode errors for gRPC and HTTP. [`reflection`] fetches and
-//! caches the descriptors of users' gRPC services.
+//! - [`checks`] validates client requests, and defines their fixed limits.
+//! - [`status()`] and [`Problem`] encode a `weft.v1.Error` for gRPC and HTTP. Both take the status and the retry class
+//!   from the table in `cluster::errors`.
+//! - [`reflection`] fetches and caches the descriptors of users' gRPC services.
+//! - [`paginate`] and [`HeartbeatTimer`] implement list calls and stream heartbeats.
+//! - [`records`] converts registry records to the messages that clients see.
+//!
+//! The crate starts no tasks, and only [`reflection`] makes requests. Its tests generate `docs/reference/errors.md` and
+//! `docs/reference/limits.md`, and fail if either is stale.
 
 pub mod checks;
 mod heartbeat;

@@ -12,10 +12,10 @@ use weft_proto::v1::{Error, ErrorCode, Retry};
 
 use super::{code_of, error, reason, retry_name, row_of, status};
 
-/// The media type of its body.
+/// The media type of problem details.
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
 
-/// What the types of Weft's own problems begin with.
+/// The prefix of the `type` of Weft's own problems.
 const TYPE: &str = "urn:weft:error:";
 
 /// An HTTP error response with problem details.
@@ -23,13 +23,13 @@ const TYPE: &str = "urn:weft:error:";
 pub struct Problem {
     status: StatusCode,
     error: Error,
-    /// Of a request about several things: what became of each.
+    /// For a request with several items: the result of each.
     results: Option<Box<Value>>,
 }
 
 impl Problem {
     /// Creates a problem with an HTTP-specific status, such as 405 or 406.
-    pub fn of_http(status: StatusCode, message: impl Into<String>) -> Problem {
+    pub fn of_http/*=>from_http_status*/(status: StatusCode, message: impl Into<String>) -> Problem {
         let code = match status {
             StatusCode::NOT_FOUND => ErrorCode::NotFound,
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => ErrorCode::TooLarge,
@@ -120,7 +120,7 @@ impl IntoResponse for Problem {
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if retry(&self.error) == Retry::Same {
-            // Whole seconds are all that it can say.
+            // The header has only whole seconds, so round up.
             let seconds = status::retry_after(&self.error).as_millis().div_ceil(1_000);
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds as u64));
         }
@@ -134,15 +134,15 @@ mod tests {
     use crate::over;
 
     #[test]
-    fn an_error_is_its_rows_status_and_says_all_that_is_known() {
-        let full = over(ErrorCode::Overloaded, "events.publish_bytes_max", 7, "no room");
+    fn problem_has_status_and_all_fields_of_error() {
+        let full = over(ErrorCode::Overloaded, "events.publish_bytes_max", 7, "limit reached");
         let problem = Problem::from(full);
         assert_eq!(problem.status(), StatusCode::TOO_MANY_REQUESTS);
         let wanted = json!({
             "type": "urn:weft:error:OVERLOADED",
             "title": "The limit named in the message has been reached.",
             "status": 429,
-            "detail": "no room",
+            "detail": "limit reached",
             "code": "OVERLOADED",
             "retry": "SAME",
             "retry_after": 0.05,

@@ -6,7 +6,7 @@ use weft_proto::v1::Error;
 /// The error type of a protocol's streams.
 pub trait ProtocolError: Send + 'static {
     /// Converts an API error into this protocol's form.
-    fn of(error: Error) -> Self;
+    fn of/*=>from_api_error*/(error: Error) -> Self;
 }
 
 impl ProtocolError for Error {

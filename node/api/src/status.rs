@@ -12,10 +12,10 @@ use weft_proto::v1::{Error, ErrorCode, Retry};
 /// The domain of every google.rpc.ErrorInfo that Weft sends.
 pub const DOMAIN: &str = "weft";
 
-/// How long a client should wait before it sends a request again that has not taken effect, where nothing more is known.
+/// The default delay before a client retries a request that had no effect.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// How long a client should wait before it sends the request again.
+/// Returns how long a client should wait before it retries.
 pub(super) fn retry_after(error: &Error) -> Duration {
     match error.retry_after_ms {
         0 => RETRY_AFTER,
@@ -23,14 +23,14 @@ pub(super) fn retry_after(error: &Error) -> Duration {
     }
 }
 
-/// An error as a gRPC status.
+/// Converts an error to a gRPC status.
 ///
-/// The details hold an ErrorInfo: reason (the code's name without its prefix), domain "weft", metadata `retry`
-/// (NEVER, SAME or IF_IDEMPOTENT) and, where it is known, `owner` (the node's id in hex), or `limit` and `limit_max`
-/// (the name and the value of the limit that was hit). If the same request may be sent again, there is also a RetryInfo.
+/// The details hold an `ErrorInfo` with the code's name as its reason, the domain `weft`, and the metadata `retry`
+/// (`NEVER`, `SAME` or `IF_IDEMPOTENT`). If they are known, the metadata also has `owner` (a node ID in hexadecimal),
+/// and `limit` and `limit_max` (the exceeded limit's name and value). Retry class `SAME` adds a `RetryInfo`.
 ///
-/// The trailers `weft-code`, `weft-retry`, `weft-limit`, `weft-limit-max` and `weft-retry-after-ms` repeat these values for clients
-/// that do not decode details.
+/// The trailers `weft-code`, `weft-retry`, `weft-limit`, `weft-limit-max` and `weft-retry-after-ms` repeat these values
+/// for clients that do not decode details.
 pub fn status(error: Error) -> Status {
     let row = row_of(error.code());
     let after = retry_after(&error);
@@ -57,7 +57,7 @@ pub fn status(error: Error) -> Status {
 fn plain_trailers(error: &Error, code: ErrorCode, retry: Retry) -> MetadataMap {
     let mut trailers = MetadataMap::new();
     let mut insert = |name: &'static str, value: &str| {
-        // The name of a limit can come from another node. The details still have one that is not a valid header value.
+        // A limit's name can come from another node. If it is not a valid header value, it appears only in the details.
         if let Ok(value) = value.parse() {
             trailers.insert(name, value);
         }
@@ -99,13 +99,13 @@ pub fn from_status(status: &Status) -> Error {
 }
 
 /// Formats a status as one line, for reflection error responses, which have no details. Weft's own errors start with their code.
-pub fn told(status: &Status) -> String {
+pub fn told/*=>to_reflection_message*/(status: &Status) -> String {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
     info.map_or_else(|| status.message().to_owned(), |info| format!("{}: {}", info.reason, status.message()))
 }
 
-/// Parses a message that [`told`] produced. Returns `None` if it is not a Weft error.
-pub fn from_told(code: i32, message: &str) -> Option<Error> {
+/// Parses a message that [`to_reflection_message`] produced. Returns `None` if it is not a Weft error.
+pub fn from_told/*=>from_reflection_message*/(code: i32, message: &str) -> Option<Error> {
     let (name, message) = message.split_once(": ")?;
     let row = code_of(name).map(row_of).filter(|row| row.grpc as i32 == code)?;
     Some(error(row.code, message))
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_survives_the_way_over_grpc() {
+    fn every_code_round_trips_through_grpc() {
         for row in TABLE {
             let mut sent = error(row.code, "one sentence");
             sent.owner = if row.code == ErrorCode::NotOwner { 0xabc } else { 0 };
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_of_another_maker_is_an_unknown_outcome() {
+    fn foreign_status_is_an_unknown_outcome() {
         assert_eq!(from_status(&Status::unavailable("broken pipe")).code(), ErrorCode::OutcomeUnknown);
         assert_eq!(from_status(&Status::deadline_exceeded("late")).code(), ErrorCode::Deadline);
         let other = ErrorDetails::with_error_info("UNKNOWN_TOPIC", "example.org", HashMap::new());

@@ -25,7 +25,7 @@ fn compile(definition: &SchemaDefinition, origin: Origin) -> Result<Schema, Faul
 }
 
 /// Validates an event against its topic's schema.
-pub fn fits(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
+pub fn fits/*=>matches_schema*/(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
     schema.check(&event.datacontenttype, &event.data).map_err(|fault| mismatch(version, &fault))
 }
 

@@ -1,4 +1,4 @@
-//! What is refused of what clients send, and how it is told.
+//! Tests of request validation and its error messages.
 
 use weft_proto::v1::Retry;
 
@@ -47,12 +47,12 @@ fn events_are_checked_against_each_limit() {
 
 #[test]
 fn a_new_topic_gets_the_defaults_and_the_rules() {
-    let asked = |name: &str, partitions, event_bytes_max, namespace: &str| {
+    let create = |name: &str, partitions, event_bytes_max, namespace: &str| {
         let name = name.into();
         let namespace = namespace.into();
         create_topic(CreateTopicRequest { name, partitions, event_bytes_max, namespace, ..Default::default() })
     };
-    let filled = asked("orders", 0, 0, "").expect("all defaults");
+    let filled = create("orders", 0, 0, "").expect("all defaults");
     assert_eq!((filled.partitions, filled.event_bytes_max, filled.namespace.as_str()), (8, 1 << 20, "default"));
     for (name, partitions, bytes, namespace, part) in [
         ("", 1, 1, "", "topic name is empty"),
@@ -62,7 +62,7 @@ fn a_new_topic_gets_the_defaults_and_the_rules() {
         ("a", 1, (8 << 20) + 1, "", "use 1 to 8388608"),
         ("a", 1, 1, "no/slash", "namespace name"),
     ] {
-        let error = asked(name, partitions, bytes, namespace).expect_err(part);
+        let error = create(name, partitions, bytes, namespace).expect_err(part);
         assert_eq!(error.code(), ErrorCode::InvalidArgument);
         assert!(error.message.contains(part), "{} lacks {part}", error.message);
     }
@@ -73,20 +73,20 @@ fn numbers_of_enums_and_counts_are_checked() {
     assert_eq!(ack(0).expect("the default"), Ack::Committed);
     assert_eq!(ack(1).expect("accepted"), Ack::Accepted);
     assert!(ack(9).is_err());
-    assert_eq!(handled(Ack::Committed, &[], 0).expect("it waits for nobody"), None);
+    assert_eq!(handled(Ack::Committed, &[], 0).expect("no groups are awaited"), None);
     assert!(handled(Ack::Committed, &["g".into()], 0).is_err());
     assert_eq!(handled(Ack::Handled, &[], 0).expect("the default"), Some(Duration::from_secs(30)));
     assert!(handled(Ack::Handled, &["no group".into()], 0).is_err());
     assert!(handled(Ack::Handled, &[], 3_600_001).is_err());
     assert_eq!(ack_result(&[0; 4_096]), Ok(()));
     assert_eq!(ack_result(&[0; 4_097]).expect_err("too long").code(), ErrorCode::TooLarge);
-    let asks = |timeout_ms, replies_max| {
+    let check = |timeout_ms, replies_max| {
         let event = Some(Event::default());
         request(&RequestEvent { timeout_ms, replies_max, event, ..RequestEvent::default() })
     };
-    assert_eq!(asks(0, 0).expect("the defaults"), (Duration::from_secs(10), 1));
-    assert!(asks(600_001, 1).is_err_and(|error| error.message.contains("use 1 to 600000")));
-    assert!(asks(1, 1_001).is_err_and(|error| error.message.contains("use 1 to 1000")));
+    assert_eq!(check(0, 0).expect("the defaults"), (Duration::from_secs(10), 1));
+    assert!(check(600_001, 1).is_err_and(|error| error.message.contains("use 1 to 600000")));
+    assert!(check(1, 1_001).is_err_and(|error| error.message.contains("use 1 to 1000")));
     assert_eq!(group_start(0).expect("the default"), StartAt::Earliest);
     assert!(group_start(3).is_err());
     assert_eq!(ack_deadline_ms(0).expect("the default"), None);

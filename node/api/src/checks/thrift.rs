@@ -8,25 +8,25 @@ use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 /// # Errors
 /// Returns a message that lists the valid options.
 pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
-    let mut speaks = ThriftInstance::default();
+    let mut format = ThriftInstance::default();
     for word in text.split(',').map(str::trim) {
         let (word, path) = word.split_once(':').map_or((word, ""), |(word, path)| (word, path));
         match word {
-            "binary" => speaks.set_protocol(ThriftProtocol::Binary),
-            "compact" => speaks.set_protocol(ThriftProtocol::Compact),
-            "json" => speaks.set_protocol(ThriftProtocol::Json),
-            "framed" => speaks.set_transport(ThriftTransport::Framed),
-            "unframed" => speaks.set_transport(ThriftTransport::Unframed),
-            "header" if speaks.transport() == ThriftTransport::Http => {
-                speaks.set_transport(ThriftTransport::HeaderHttp)
+            "binary" => format.set_protocol(ThriftProtocol::Binary),
+            "compact" => format.set_protocol(ThriftProtocol::Compact),
+            "json" => format.set_protocol(ThriftProtocol::Json),
+            "framed" => format.set_transport(ThriftTransport::Framed),
+            "unframed" => format.set_transport(ThriftTransport::Unframed),
+            "header" if format.transport() == ThriftTransport::Http => {
+                format.set_transport(ThriftTransport::HeaderHttp)
             }
-            "header" => speaks.set_transport(ThriftTransport::Header),
+            "header" => format.set_transport(ThriftTransport::Header),
             "http" => {
-                let has_header = speaks.transport() == ThriftTransport::Header;
-                speaks.set_transport(if has_header { ThriftTransport::HeaderHttp } else { ThriftTransport::Http });
-                speaks.http_path = path.to_owned();
+                let has_header = format.transport() == ThriftTransport::Header;
+                format.set_transport(if has_header { ThriftTransport::HeaderHttp } else { ThriftTransport::Http });
+                format.http_path = path.to_owned();
             }
-            "multiplexed" => speaks.multiplexed = true,
+            "multiplexed" => format.multiplexed = true,
             "detect" | "" => {}
             _ => {
                 return Err(format!(
@@ -36,26 +36,26 @@ pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
             }
         }
     }
-    Ok(speaks)
+    Ok(format)
 }
 
 /// Formats the options in the form that [`thrift`] parses.
-pub fn thrift_text(speaks: &ThriftInstance) -> String {
-    let protocol = match speaks.protocol() {
+pub fn thrift_text(format: &ThriftInstance) -> String {
+    let protocol = match format.protocol() {
         ThriftProtocol::Unspecified => None,
         ThriftProtocol::Binary => Some("binary"),
         ThriftProtocol::Compact => Some("compact"),
         ThriftProtocol::Json => Some("json"),
     };
-    let transport = match speaks.transport() {
+    let transport = match format.transport() {
         ThriftTransport::Unspecified => None,
         ThriftTransport::Framed => Some("framed".to_owned()),
         ThriftTransport::Unframed => Some("unframed".to_owned()),
         ThriftTransport::Header => Some("header".to_owned()),
-        ThriftTransport::Http => Some(format!("http:{}", speaks.http_path)),
-        ThriftTransport::HeaderHttp => Some(format!("header,http:{}", speaks.http_path)),
+        ThriftTransport::Http => Some(format!("http:{}", format.http_path)),
+        ThriftTransport::HeaderHttp => Some(format!("header,http:{}", format.http_path)),
     };
-    let multiplexed = speaks.multiplexed.then(|| "multiplexed".to_owned());
+    let multiplexed = format.multiplexed.then(|| "multiplexed".to_owned());
     let words: Vec<String> = protocol.map(str::to_owned).into_iter().chain(transport).chain(multiplexed).collect();
     words.join(",")
 }
@@ -65,10 +65,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn text_form_round_trips() {
         for text in ["", "binary,framed", "compact,http:/calls", "json,unframed,multiplexed", "header", "header,http:/"]
         {
-            assert_eq!(thrift(text).map(|speaks| thrift_text(&speaks)), Ok(text.to_owned()));
+            assert_eq!(thrift(text).map(|format| thrift_text(&format)), Ok(text.to_owned()));
         }
         assert_eq!(thrift("http:/a,header"), thrift("header,http:/a"));
         assert_eq!(thrift("framed, compact"), thrift("compact,framed"));

@@ -20,10 +20,11 @@ use weft_proto::v1::Permission;
 
 use super::{DescribeError, GrpcChannel, describe};
 
-/// Bytes of the descriptors that are kept: with more, the oldest are forgotten.
+/// The maximum total size of cached descriptors. Above it, the oldest are evicted.
 const DESCRIPTORS_BYTES_MAX: usize = 16 << 20;
-/// An instance may restart with other descriptors, so fast that its checks see nothing.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+/// The lifetime of an entry. An instance can restart with different descriptors too quickly for health checks to
+/// notice.
+const KEPT_FOR/*=>ENTRY_TTL*/: Duration = Duration::from_secs(60);
 
 /// A cache of gRPC service descriptors. Cheap to clone.
 #[derive(Clone)]
@@ -36,14 +37,14 @@ pub struct DescriptorCache {
 struct Entry {
     service: ServiceDescriptor,
     bytes: usize,
-    asked_at: Instant,
+    asked_at/*=>fetched_at*/: Instant,
     sources: Sources,
 }
 
-/// Who says what a service is.
+/// The registry data that an entry was built from. The entry is invalid once this changes.
 struct Sources {
     instances: Vec<Arc<InstanceRecord>>,
-    /// What it was registered with.
+    /// The descriptors that the service was registered with.
     descriptors: Bytes,
 }
 
@@ -78,8 +79,8 @@ impl DescriptorCache {
     ) -> Result<ServiceDescriptor, DescribeError> {
         let sources = self.sources(namespace, name);
         let key = (namespace.to_owned(), name.to_owned());
-        let kept = self.services.lock().get(&key).filter(|entry| entry.is_of(&sources)).map(|it| it.service.clone());
-        if let Some(service) = kept.filter(|_| self.is_for(caller, namespace, name)) {
+        let cached = self.services.lock().get(&key).filter(|entry| entry.is_of(&sources)).map(|it| it.service.clone());
+        if let Some(service) = cached.filter(|_| self.is_for(caller, namespace, name)) {
             return Ok(service);
         }
         let (service, bytes) = describe(grpc, name, metadata).await?;
@@ -87,7 +88,7 @@ impl DescriptorCache {
         Ok(service)
     }
 
-    fn is_for(&self, caller: &Caller, namespace: &str, name: &str) -> bool {
+    fn is_for/*=>may_call*/(&self, caller: &Caller, namespace: &str, name: &str) -> bool {
         let view = self.view.borrow();
         let service = view.registry.service_of_grpc(namespace, name);
         service.is_none_or(|service| {
@@ -105,7 +106,7 @@ impl DescriptorCache {
         }
     }
 
-    fn keep(&self, key: (String, String), entry: Entry) {
+    fn keep/*=>insert*/(&self, key: (String, String), entry: Entry) {
         let mut services = self.services.lock();
         services.insert(key, entry);
         let bytes = |services: &BTreeMap<_, Entry>| services.values().map(|entry| entry.bytes).sum::<usize>();
@@ -118,7 +119,7 @@ impl DescriptorCache {
 }
 
 impl Entry {
-    fn is_of(&self, sources: &Sources) -> bool {
+    fn is_of/*=>is_valid_for*/(&self, sources: &Sources) -> bool {
         let same = |(one, other): (&Arc<InstanceRecord>, _)| Arc::ptr_eq(one, other);
         self.asked_at.elapsed() < KEPT_FOR
             && self.sources.descriptors == sources.descriptors
@@ -142,8 +143,8 @@ mod tests {
 
     const SERVICE: &str = "test.Echo";
 
-    /// Whether somebody without a token gets the descriptor that others were told.
-    async fn tells_anybody(enforces_access: bool) -> bool {
+    /// Whether an anonymous caller receives a descriptor that is already cached.
+    async fn tells_anybody/*=>is_served_to_anonymous*/(enforces_access: bool) -> bool {
         let service = ServiceRecord {
             namespace: "default".into(),
             name: "echo".into(),
@@ -153,18 +154,18 @@ mod tests {
         let state = RegistryState { services: vec![service], ..RegistryState::default() };
         let registry = Arc::new(State::from_proto(state).expect("a valid state"));
         let view = ClusterView { registry, enforces_access, ..ClusterView::empty(NodeId(1)) };
-        let kept = DescriptorCache::new(watch::channel(Arc::new(view)).1);
+        let cache = DescriptorCache::new(watch::channel(Arc::new(view)).1);
         let pool = DescriptorPool::decode(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET).expect("good descriptors");
         let service = pool.services().next().expect("there is one");
-        let sources = kept.sources("", SERVICE);
-        kept.keep((String::new(), SERVICE.to_owned()), Entry { service, bytes: 1, asked_at: Instant::now(), sources });
-        let refuses = |_: Request<Body>| async { Err::<Response<Body>, _>(Status::unauthenticated("who asks?")) };
-        let grpc = GrpcChannel::new(service_fn(refuses));
-        kept.service(&Caller::anonymous(), grpc, "", SERVICE, &MetadataMap::new()).await.is_ok()
+        let sources = cache.sources("", SERVICE);
+        cache.keep((String::new(), SERVICE.to_owned()), Entry { service, bytes: 1, asked_at: Instant::now(), sources });
+        let rejects = |_: Request<Body>| async { Err::<Response<Body>, _>(Status::unauthenticated("no token")) };
+        let grpc = GrpcChannel::new(service_fn(rejects));
+        cache.service(&Caller::anonymous(), grpc, "", SERVICE, &MetadataMap::new()).await.is_ok()
     }
 
     #[tokio::test]
-    async fn what_is_kept_is_for_those_who_may_call_the_service() {
+    async fn cached_descriptors_require_call_permission() {
         assert!(tells_anybody(false).await);
         assert!(!tells_anybody(true).await);
     }

@@ -8,7 +8,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 /// Encodes any message, and decodes the responses of one method.
 #[derive(Clone)]
 pub struct DynamicCodec {
-    answer: MessageDescriptor,
+    answer/*=>response_type*/: MessageDescriptor,
 }
 
 impl DynamicCodec {

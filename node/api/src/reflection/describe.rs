@@ -18,7 +18,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use super::GrpcChannel;
 use crate::{error, from_status, from_told};
 
-/// Files that one service may need, and their bytes together.
+/// The maximum number and total size of the files that one service may need.
 const FILES_MAX: usize = 1_000;
 const FILES_BYTES_MAX: usize = 16 << 20;
 
@@ -26,13 +26,13 @@ const FILES_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub enum DescribeError {
     /// The reflection call failed with this status.
-    Refused(Status),
+    Refused/*=>CallFailed*/(Status),
     /// Reflection returned an error response with this gRPC code and message.
-    Told(i32, String),
+    Told/*=>ErrorResponse*/(i32, String),
     /// The service does not exist. The message lists the services that do.
     Unknown(String),
     /// The service is registered, but its instances report no service of that name.
-    Silent(String),
+    Silent/*=>NotReported*/(String),
     /// The name refers to something other than a service.
     Misnamed(String),
     /// The response is invalid or incomplete.
@@ -66,22 +66,22 @@ pub async fn describe(
     service: &str,
     metadata: &MetadataMap,
 ) -> Result<(ServiceDescriptor, usize), DescribeError> {
-    let mut asking = Asking::open(grpc.clone(), metadata).await?;
-    let found = asking.ask(MessageRequest::FileContainingSymbol(service.to_owned())).await?;
+    let mut stream = Asking::open(grpc.clone(), metadata).await?;
+    let found = stream.ask(MessageRequest::FileContainingSymbol(service.to_owned())).await?;
     let Found::Files(mut waiting) = found else {
         return Err(not_found(grpc, metadata, service).await);
     };
     let mut files: BTreeMap<String, FileDescriptorProto> = BTreeMap::new();
-    let mut asked = BTreeSet::new();
+    let mut requested = BTreeSet::new();
     let mut bytes = 0;
     while let Some(file) = waiting.pop() {
         for name in &file.dependency {
-            if files.contains_key(name) || !asked.insert(name.clone()) {
+            if files.contains_key(name) || !requested.insert(name.clone()) {
                 continue;
             }
             match known(name) {
                 Some(file) => waiting.push(file),
-                None => match asking.ask(MessageRequest::FileByFilename(name.clone())).await? {
+                None => match stream.ask(MessageRequest::FileByFilename(name.clone())).await? {
                     Found::Files(files) => waiting.extend(files),
                     Found::Nothing(why) => {
                         return Err(DescribeError::Unusable(format!("its file {name} is missing: {why}")));
@@ -106,50 +106,50 @@ pub async fn describe(
     Ok((described, bytes))
 }
 
-/// `shop.Cart.Get` as it should be written, if a service is called `shop.Cart`.
+/// Rewrites `shop.Cart.Get` as `shop.Cart/Get`, if `shop.Cart` is one of `services`.
 fn with_slash(name: &str, mut services: impl Iterator<Item = String>) -> Option<String> {
     let (service, method) = name.rsplit_once('.')?;
     services.any(|known| known == service).then(|| format!("{service}/{method}"))
 }
 
-/// The files that every protobuf implementation has.
-fn known(name: &str) -> Option<FileDescriptorProto> {
+/// Returns one of protobuf's well-known files, which need not be fetched.
+fn known/*=>well_known_file*/(name: &str) -> Option<FileDescriptorProto> {
     let file = DescriptorPool::global().get_file_by_name(name)?;
     Some(file.file_descriptor_proto().clone())
 }
 
-enum Found {
+enum Found/*=>FileLookup*/ {
     Files(Vec<FileDescriptorProto>),
     Nothing(String),
 }
 
-/// One reflection stream: a question, an answer, the next question.
-struct Asking {
-    questions: mpsc::Sender<ServerReflectionRequest>,
-    answers: Streaming<ServerReflectionResponse>,
+/// A reflection stream with one request in flight at a time.
+struct Asking/*=>ReflectionStream*/ {
+    questions/*=>requests*/: mpsc::Sender<ServerReflectionRequest>,
+    answers/*=>responses*/: Streaming<ServerReflectionResponse>,
 }
 
 impl Asking {
     async fn open(grpc: GrpcChannel, metadata: &MetadataMap) -> Result<Asking, DescribeError> {
-        let (questions, asked) = mpsc::channel(1);
-        let mut request = tonic::Request::new(ReceiverStream::new(asked));
+        let (requests, receiver) = mpsc::channel(1);
+        let mut request = tonic::Request::new(ReceiverStream::new(receiver));
         *request.metadata_mut() = metadata.clone();
-        let answers = ServerReflectionClient::new(grpc).server_reflection_info(request).await;
-        let answers = answers.map_err(DescribeError::Refused)?;
-        Ok(Asking { questions, answers: answers.into_inner() })
+        let responses = ServerReflectionClient::new(grpc).server_reflection_info(request).await;
+        let responses = responses.map_err(DescribeError::Refused)?;
+        Ok(Asking { questions: requests, answers: responses.into_inner() })
     }
 
-    async fn response(&mut self, question: MessageRequest) -> Result<Option<MessageResponse>, Status> {
-        let question = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
+    async fn response(&mut self, query: MessageRequest) -> Result<Option<MessageResponse>, Status> {
+        let query = ServerReflectionRequest { host: String::new(), message_request: Some(query) };
         let ended = || Status::unavailable("the reflection stream ended without a response");
-        self.questions.send(question).await.map_err(|_| ended())?;
+        self.questions.send(query).await.map_err(|_| ended())?;
         Ok(self.answers.message().await?.ok_or_else(ended)?.message_response)
     }
 
-    async fn ask(&mut self, question: MessageRequest) -> Result<Found, DescribeError> {
-        let response = match self.response(question).await {
+    async fn ask/*=>find_files*/(&mut self, query: MessageRequest) -> Result<Found, DescribeError> {
+        let response = match self.response(query).await {
             Ok(response) => response,
-            // Some servers end the stream where others answer with an error.
+            // Some servers fail the stream instead of sending an error response.
             Err(status) if status.code() == Code::NotFound => return Ok(Found::Nothing(status.message().to_owned())),
             Err(status) => return Err(DescribeError::Refused(status)),
         };
@@ -157,8 +157,8 @@ impl Asking {
             Some(MessageResponse::FileDescriptorResponse(response)) => {
                 let decode = |bytes: &Vec<u8>| FileDescriptorProto::decode(bytes.as_slice());
                 let files: Result<Vec<_>, _> = response.file_descriptor_proto.iter().map(decode).collect();
-                let wrong = |error| DescribeError::Unusable(format!("cannot decode a descriptor: {error}"));
-                Ok(Found::Files(files.map_err(wrong)?))
+                let undecodable = |error| DescribeError::Unusable(format!("cannot decode a descriptor: {error}"));
+                Ok(Found::Files(files.map_err(undecodable)?))
             }
             Some(MessageResponse::ErrorResponse(error)) if error.error_code == Code::NotFound as i32 => {
                 Ok(Found::Nothing(error.error_message))
@@ -171,12 +171,12 @@ impl Asking {
     }
 }
 
-/// Says what there is instead of `service`.
+/// Builds the error for an unknown service, with a hint that lists the existing ones.
 async fn not_found(grpc: GrpcChannel, metadata: &MetadataMap, service: &str) -> DescribeError {
     let mut names = Vec::new();
-    if let Ok(mut asking) = Asking::open(grpc, metadata).await
+    if let Ok(mut stream) = Asking::open(grpc, metadata).await
         && let Ok(Some(MessageResponse::ListServicesResponse(list))) =
-            asking.response(MessageRequest::ListServices(String::new())).await
+            stream.response(MessageRequest::ListServices(String::new())).await
     {
         names = list.service.into_iter().map(|service| service.name).collect();
     }
