@@ -50,7 +50,7 @@ impl LogConfig {
     }
 }
 
-/// The most label sets of a kind: each takes some memory, and a line or more of each scrape.
+/// The maximum of `label_sets_max`. Each label set takes memory, and at least one line in every scrape.
 const LABEL_SETS_MAX: usize = 100_000;
 
 /// The `[telemetry]` section: metrics and tracing.
@@ -93,10 +93,10 @@ impl TelemetryConfig {
         self.otlp().map(drop)
     }
 
-    /// The collector, if there is one.
+    /// Returns the collector's endpoint, or `None` if export is disabled.
     ///
     /// # Errors
-    /// One sentence that names the key.
+    /// Returns a message that names the key if the URL is invalid.
     pub(super) fn otlp(&self) -> Result<Option<Endpoint>, String> {
         if self.otlp_endpoint.is_empty() {
             return Ok(None);
@@ -124,9 +124,9 @@ mod tests {
             assert_eq!(check(good), Ok(()));
         }
         for bad in ["localhost:4317", "https://me:5ec2e7@collector:4317", "http://", "grpc://collector"] {
-            let refusal = check(bad).expect_err(bad);
-            assert!(refusal.contains("telemetry.otlp_endpoint") && refusal.contains("http://host:port"), "{refusal}");
-            assert!(!refusal.contains("5ec2e7"), "{refusal}");
+            let error = check(bad).expect_err(bad);
+            assert!(error.contains("telemetry.otlp_endpoint") && error.contains("http://host:port"), "{error}");
+            assert!(!error.contains("5ec2e7"), "{error}");
         }
         let sample = |trace_sample| TelemetryConfig { trace_sample, ..Default::default() }.check();
         assert!(sample(0.5).is_ok() && [-0.1, 1.1, f64::NAN].map(sample).iter().all(Result::is_err));

@@ -49,12 +49,12 @@ pub fn start(config: &TelemetryConfig, node: &str, host: &Arc<dyn Host>, tasks: 
     tracer
 }
 
-/// Host and port of a collector, without the user and password that a URL may have.
+/// Returns a collector's host and port, without any credentials in its URL.
 fn address(uri: &Uri) -> String {
     format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(PORT))
 }
 
-/// A channel that connects when it is used, and again after it was lost.
+/// Returns a channel that connects on first use, and reconnects after a failure.
 fn connect(endpoint: &Endpoint, host: Arc<dyn Host>) -> Channel {
     endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
         let host = host.clone();

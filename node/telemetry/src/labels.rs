@@ -15,51 +15,51 @@ pub const OTHER: &str = "other";
 #[derive(Clone)]
 pub struct LabelLimiter<L> {
     max: usize,
-    places: Arc<Mutex<Places<L>>>,
-    /// How many share the one for all others now.
-    left_out: Gauge,
+    places/*=>sets*/: Arc<Mutex<Places<L>>>,
+    /// The number of label sets that share the overflow series.
+    left_out/*=>overflow_gauge*/: Gauge,
 }
 
-struct Places<L> {
-    taken: BTreeSet<L>,
-    left_out: BTreeSet<L>,
+struct Places/*=>LabelSets*/<L> {
+    taken/*=>admitted*/: BTreeSet<L>,
+    left_out/*=>overflow*/: BTreeSet<L>,
 }
 
 impl<L: Clone + Default + Ord> LabelLimiter<L> {
     /// Creates a limiter for `max` label sets (`telemetry.label_sets_max`).
     pub fn new(max: usize) -> LabelLimiter<L> {
-        let places = Places { taken: BTreeSet::new(), left_out: BTreeSet::new() };
-        LabelLimiter { max, places: Arc::new(Mutex::new(places)), left_out: Gauge::default() }
+        let sets = Places { taken: BTreeSet::new(), left_out: BTreeSet::new() };
+        LabelLimiter { max, places: Arc::new(Mutex::new(sets)), left_out: Gauge::default() }
     }
 
     /// Returns the gauge of label sets that are over the limit.
-    pub fn left_out(&self) -> Gauge {
+    pub fn left_out/*=>overflow_gauge*/(&self) -> Gauge {
         self.left_out.clone()
     }
 
     /// Returns `labels` if they are within the limit, otherwise the shared `L::default()`.
     ///
     /// A label set that was over the limit is not admitted later, because its counts would be incomplete.
-    pub fn place(&self, labels: L) -> L {
-        let mut places = self.places.lock();
-        if places.taken.contains(&labels) {
+    pub fn place/*=>admit*/(&self, labels: L) -> L {
+        let mut sets = self.places.lock();
+        if sets.taken.contains(&labels) {
             return labels;
         }
-        if places.taken.len() < self.max && !places.left_out.contains(&labels) {
-            places.taken.insert(labels.clone());
+        if sets.taken.len() < self.max && !sets.left_out.contains(&labels) {
+            sets.taken.insert(labels.clone());
             return labels;
         }
-        places.left_out.insert(labels);
-        self.left_out.set(i64::try_from(places.left_out.len()).unwrap_or(i64::MAX));
+        sets.left_out.insert(labels);
+        self.left_out.set(i64::try_from(sets.left_out.len()).unwrap_or(i64::MAX));
         L::default()
     }
 
-    /// Frees the label sets for which `is_there` is false, and returns those that had their own series.
-    pub fn sweep(&self, is_there: impl Fn(&L) -> bool) -> Vec<L> {
-        let mut places = self.places.lock();
-        places.left_out.retain(&is_there);
-        self.left_out.set(i64::try_from(places.left_out.len()).unwrap_or(i64::MAX));
-        places.taken.extract_if(.., |labels| !is_there(labels)).collect()
+    /// Frees the label sets for which `exists` is false, and returns those that had their own series.
+    pub fn sweep(&self, exists: impl Fn(&L) -> bool) -> Vec<L> {
+        let mut sets = self.places.lock();
+        sets.left_out.retain(&exists);
+        self.left_out.set(i64::try_from(sets.left_out.len()).unwrap_or(i64::MAX));
+        sets.taken.extract_if(.., |labels| !exists(labels)).collect()
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_without_a_place_share_one() {
+    fn label_sets_over_limit_share_one_series() {
         let labels = LabelLimiter::new(2);
         assert_eq!(["a", "b", "c", "d", "a"].map(|name| labels.place(name)), ["a", "b", "", "", "a"]);
         assert_eq!(labels.left_out().get(), 2);

@@ -1,8 +1,14 @@
 //! Logs, metrics, traces and the decision log of a node.
 //!
-//! Components register their metrics with [`MetricsRegistry`], which encodes them as OpenMetrics text. [`LabelLimiter`] bounds
-//! label cardinality. [`Tracer`] records spans and exports them by OTLP. [`start_log`] sets up the process's rate-limited log,
-//! and [`decisions`] backs `weft why`.
+//! - Components register their metrics with [`MetricsRegistry`], which encodes them as OpenMetrics text.
+//!   [`LabelLimiter`] bounds the cardinality of labels that hold user-defined names.
+//! - [`Tracer`] records spans. One task on the client workers exports them by OTLP.
+//! - [`start_log`] sets up the log, which belongs to the process and is shared by all nodes in it.
+//! - [`decisions`] keeps recent decisions in memory for `weft why`.
+//!
+//! Clients must not be able to exhaust a node through its telemetry. Log lines at `info` and above are rate-limited per
+//! statement, and control characters in text logs are escaped. The span queue and the decision log are limited in
+//! bytes. Recording a span never waits for the collector: if the queue is full, the span is dropped and counted.
 
 mod cluster;
 mod config;
@@ -132,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_registered_is_on_the_page() {
+    fn encodes_registered_metrics() {
         let metrics = MetricsRegistry::new("n1");
         let events: Counter = Counter::default();
         metrics.register(|registry| registry.register("weft_test_events", "Events", events.clone()));

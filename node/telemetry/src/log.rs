@@ -54,7 +54,7 @@ pub fn check_filter(text: &str) -> Result<(), String> {
     filter(text).map(drop)
 }
 
-/// HTTP/2 warns of every PING ack that nobody asked for: any client could fill the log. Whoever wants those lines names
+/// h2 warns about every unsolicited PING acknowledgement, so any client could fill the log. To see those lines, name
 /// this target in the filter.
 const QUIET: &str = "h2::proto::ping_pong=error";
 

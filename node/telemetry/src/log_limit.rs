@@ -14,32 +14,32 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 use weft_host::instants::interval;
 
-/// Seconds whose lines may come at once.
+/// The burst allowance, in seconds' worth of lines.
 const BURST: u64 = 60;
 
-/// The process has one log, whatever nodes it runs.
-static LEFT_OUT: LazyLock<Counter> = LazyLock::new(Counter::default);
+/// The count of suppressed lines. It is global because all nodes in a process share one log.
+static LEFT_OUT/*=>SUPPRESSED*/: LazyLock<Counter> = LazyLock::new(Counter::default);
 
-/// Lines that were left out since the process started.
-pub(super) fn left_out() -> Counter {
+/// Returns the counter of lines that were suppressed since the process started.
+pub(super) fn left_out/*=>suppressed_lines*/() -> Counter {
     LEFT_OUT.clone()
 }
 
-/// Lets so many lines of each cause pass. Cheap to clone.
+/// A token bucket per log statement. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Repeats {
+pub(super) struct Repeats/*=>LogRateLimiter*/ {
     lines: Arc<Mutex<BTreeMap<&'static str, Lines>>>,
-    /// In a second.
+    /// The limit in lines per second.
     max: u64,
 }
 
-/// Those of one cause.
+/// The state of one log statement.
 #[derive(Default)]
-struct Lines {
-    /// Written, less what each second since has allowed.
+struct Lines/*=>StatementState*/ {
+    /// The lines written, minus the allowance of each second that has passed since.
     written: u64,
-    /// In this second.
-    left_out: u64,
+    /// The lines suppressed in the current second.
+    left_out/*=>suppressed*/: u64,
 }
 
 impl Repeats {
@@ -47,8 +47,8 @@ impl Repeats {
         Repeats { lines: Arc::default(), max }
     }
 
-    /// Begins each second, and says what was left out in the last one.
-    pub(super) async fn tell(self) {
+    /// Refills the allowances every second, and logs how many lines were suppressed. Never returns.
+    pub(super) async fn tell/*=>run*/(self) {
         let mut second = interval(Duration::from_secs(1));
         loop {
             second.tick().await;
@@ -59,22 +59,22 @@ impl Repeats {
         }
     }
 
-    /// Begins a second. Returns how many lines were left out in the one before, by cause.
-    fn begin(&self) -> Vec<(&'static str, u64)> {
+    /// Starts a new second. Returns the number of lines suppressed in the previous one, by statement.
+    fn begin/*=>refill*/(&self) -> Vec<(&'static str, u64)> {
         let mut causes = self.lines.lock();
-        let mut told = Vec::new();
+        let mut suppressed = Vec::new();
         causes.retain(|cause, lines| {
             if lines.left_out > 0 {
-                told.push((*cause, std::mem::take(&mut lines.left_out)));
+                suppressed.push((*cause, std::mem::take(&mut lines.left_out)));
             }
             lines.written = lines.written.saturating_sub(self.max);
             lines.written > 0
         });
-        told
+        suppressed
     }
 
-    /// Whether one more line of a cause is written.
-    fn passes(&self, cause: &'static str) -> bool {
+    /// Counts a line of the statement `cause`, and returns whether it may be written.
+    fn passes/*=>admit*/(&self, cause: &'static str) -> bool {
         let mut causes = self.lines.lock();
         let lines = causes.entry(cause).or_default();
         let passes = lines.written < self.max.saturating_mul(BURST);
@@ -88,7 +88,8 @@ impl Repeats {
 
 impl<S: Subscriber> Layer<S> for Repeats {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        // Finer levels are for somebody who looks for a fault, and wants every line. The name says file and line.
+        // `debug` and `trace` are not limited, because debugging needs every line. An event's name is its file and
+        // line.
         *event.metadata().level() > Level::INFO || self.passes(event.metadata().name())
     }
 }
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_has_so_many_lines_a_second_and_those_of_a_minute_at_once() {
+    fn limits_each_statement_with_one_minute_burst() {
         let repeats = Repeats::new(2);
         let passed = |count: usize| (0..count).filter(|_| repeats.passes("a")).count();
         assert_eq!((passed(125), repeats.passes("b")), (120, true));
@@ -111,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_counted_by_their_place_in_the_code() {
+    fn counts_lines_by_call_site() {
         let repeats = Repeats::new(1);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(repeats.clone()), || {
             for client in 0..BURST + 4 {
-                tracing::warn!(client, "a client did it");
-                tracing::debug!(client, "somebody wants to see this");
+                tracing::warn!(client, "a limited line");
+                tracing::debug!(client, "an unlimited line");
             }
-            tracing::info!("all is well");
+            tracing::info!("another statement");
         });
         let left_out = repeats.begin();
         assert!(matches!(left_out[..], [(cause, 4)] if cause.contains("log_limit.rs")), "{left_out:?}");

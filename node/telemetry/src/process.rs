@@ -16,7 +16,7 @@ use super::log_limit::left_out;
 
 /// Clock ticks per second in /proc/self/stat: USER_HZ, 100 on every Linux that Weft runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Bytes read of a file in /proc.
+/// The maximum number of bytes read from a file in /proc.
 const FILE_BYTES_MAX: usize = 16 << 10;
 
 /// The process's metrics. Cheap to clone.

@@ -18,7 +18,7 @@ use weft_proto::v1::Event;
 
 use super::span_queue::SpanQueue;
 
-/// How far the clock of the spans may be from the wall clock before it is set again.
+/// The maximum drift of the span clock from the wall clock, before it is resynchronized.
 const DRIFT_MS_MAX: i64 = 50;
 
 /// The request or event header that identifies its trace. Source: W3C Trace Context.
@@ -51,22 +51,23 @@ pub enum SpanKind {
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Inner>>);
 
-struct Inner {
+struct Inner/*=>TracerState*/ {
     host: Arc<dyn Host>,
     ended: Arc<SpanQueue>,
-    /// The part of requests without a trace with which one begins.
+    /// The fraction of untraced requests that start a trace.
     sample: f64,
-    /// A moment of the wall clock, and when that was: spans are timed in microseconds, and in order.
+    /// A wall clock time and the matching monotonic instant. Spans are timed from it, which is finer than the wall
+    /// clock's milliseconds and keeps them in order.
     clock: Mutex<(i64, Instant)>,
     metrics: TraceMetrics,
 }
 
-/// What becomes of spans.
+/// Counters of span export.
 #[derive(Clone, Default)]
 pub(crate) struct TraceMetrics {
-    /// A collector has taken them.
+    /// Spans that the collector accepted.
     pub(super) exported: Counter,
-    /// There was no room for them, or no collector took them.
+    /// Spans that were dropped because the queue was full or the export failed.
     pub(super) lost: Counter,
 }
 
@@ -171,7 +172,7 @@ impl Inner {
 /// An open span, which ends when it is dropped.
 pub struct TraceSpan(Box<Open>);
 
-struct Open {
+struct Open/*=>OpenSpan*/ {
     inner: Arc<Inner>,
     trace: Trace,
     record: Record,
@@ -204,7 +205,7 @@ impl Drop for Open {
     }
 }
 
-/// An attribute with a text.
+/// Builds a string attribute.
 pub(super) fn text(name: &str, value: String) -> KeyValue {
     let value = Some(AnyValue { value: Some(any_value::Value::StringValue(value)) });
     KeyValue { key: name.to_owned(), value, ..KeyValue::default() }

@@ -14,8 +14,8 @@ use weft_proto::v1::{Error, ListDecisionsRequest, ListDecisionsResponse};
 
 use super::DecisionLog;
 
-/// How long another node may take to say what it has decided.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for querying another node's decision log.
+const ASK_TIMEOUT/*=>QUERY_TIMEOUT*/: Duration = Duration::from_secs(2);
 
 /// Merges the decisions that match `request` from all nodes, and lists the nodes that did not respond within 2 seconds.
 ///
@@ -28,24 +28,24 @@ pub async fn explain(
     request: &ListDecisionsRequest,
 ) -> Result<ListDecisionsResponse, Error> {
     let question = Question::read(view, &request.namespace, &request.about)?;
-    let asked = question.ask(view, request.since_ms);
+    let query = question.ask(view, request.since_ms);
     let others = view.registry.nodes().map(|node| NodeId(node.id)).filter(|node| *node != view.me);
-    let theirs = others.map(|node| {
-        let asked = asked.clone();
-        let answers = view.usable(node);
-        async move { (node, if answers { ask(links, node, asked).await } else { None }) }
+    let from_peers = others.map(|node| {
+        let query = query.clone();
+        let is_usable = view.usable(node);
+        async move { (node, if is_usable { ask(links, node, query).await } else { None }) }
     });
-    let theirs = join_all(theirs).await;
-    let silent = theirs.iter().filter(|(_, answer)| answer.is_none()).map(|(node, _)| view.name_of(*node)).collect();
-    let mut answers = vec![(view.me, decisions.here(&asked, view.me))];
-    answers.extend(theirs.into_iter().filter_map(|(node, answer)| Some((node, answer?))));
-    Ok(ListDecisionsResponse { now: question.now(view), decisions: merged(view, answers), silent })
+    let from_peers = join_all(from_peers).await;
+    let silent = from_peers.iter().filter(|(_, response)| response.is_none()).map(|(node, _)| view.name_of(*node)).collect();
+    let mut responses = vec![(view.me, decisions.here(&query, view.me))];
+    responses.extend(from_peers.into_iter().filter_map(|(node, response)| Some((node, response?))));
+    Ok(ListDecisionsResponse { now: question.now(view), decisions: merged(view, responses), silent })
 }
 
-async fn ask(links: &Links, node: NodeId, asked: AskDecisions) -> Option<Vec<DecisionRecord>> {
-    match links.ask(node, Request::Decisions(asked), ASK_TIMEOUT).await {
-        Ok(Some(Response::Decisions(answer))) => Some(answer.decisions),
-        // A node of an older version has none.
+async fn ask/*=>query_node*/(links: &Links, node: NodeId, query: AskDecisions) -> Option<Vec<DecisionRecord>> {
+    match links.ask(node, Request::Decisions(query), ASK_TIMEOUT).await {
+        Ok(Some(Response::Decisions(response))) => Some(response.decisions),
+        // The node is unreachable, or runs an older version without a decision log.
         _ => None,
     }
 }

@@ -3,7 +3,7 @@
 //! Each node keeps its recent decisions in memory, and [`explain`] merges those of all nodes. `cluster::decisions` selects the
 //! records that are relevant to a query.
 
-mod ask;
+mod ask/*=>query*/;
 mod config;
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub use config::DecisionsConfig;
 pub struct DecisionLog {
     host: Arc<dyn Host>,
     history: Arc<Mutex<History>>,
-    noted: Counter,
+    noted/*=>recorded*/: Counter,
     bytes: Gauge,
 }
 
@@ -54,7 +54,7 @@ impl DecisionLog {
     }
 
     /// Records a decision at the current time.
-    pub fn note(&self, record: DecisionRecord) {
+    pub fn note/*=>record*/(&self, record: DecisionRecord) {
         let now = self.host.wall();
         let mut history = self.history.lock();
         history.note(now, record);
@@ -63,17 +63,17 @@ impl DecisionLog {
     }
 
     /// Records a decision about a Raft group. `text` begins with a verb whose subject is this node.
-    pub fn of_group(&self, group: RaftGroup, text: impl Into<String>) {
+    pub fn of_group/*=>record_for_group*/(&self, group: RaftGroup, text: impl Into<String>) {
         self.note(DecisionRecord { text: text.into(), group: Some(group.0), ..DecisionRecord::default() });
     }
 
     /// Records a decision about another node. `text` begins with a verb whose subject is this node.
-    pub fn of_node(&self, node: NodeId, text: impl Into<String>) {
+    pub fn of_node/*=>record_for_node*/(&self, node: NodeId, text: impl Into<String>) {
         self.note(DecisionRecord { text: text.into(), node: node.0, ..DecisionRecord::default() });
     }
 
     /// Records a decision about a service, such as an ejection. `text` begins with a verb whose subject is this node.
-    pub fn of_service(&self, namespace: &str, service: &str, text: impl Into<String>) {
+    pub fn of_service/*=>record_for_service*/(&self, namespace: &str, service: &str, text: impl Into<String>) {
         self.note(DecisionRecord {
             text: text.into(),
             namespace: namespace.to_owned(),
@@ -102,14 +102,14 @@ impl DecisionLog {
         mut members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
         mut view: watch::Receiver<Arc<ClusterView>>,
     ) {
-        let mut known = view.borrow_and_update().clone();
-        let mut met: Arc<BTreeMap<NodeId, Member>> = Arc::default();
+        let mut last_view = view.borrow_and_update().clone();
+        let mut last_members: Arc<BTreeMap<NodeId, Member>> = Arc::default();
         loop {
             let now = view.borrow_and_update().clone();
             let present = members.borrow_and_update().clone();
-            let seen = of_members(now.me, &met, &present).into_iter().chain(of_view(&known, &now));
-            seen.for_each(|record| self.note(record));
-            (known, met) = (now, present);
+            let changes = of_members(now.me, &last_members, &present).into_iter().chain(of_view(&last_view, &now));
+            changes.for_each(|record| self.note(record));
+            (last_view, last_members) = (now, present);
             let changed = tokio::select! {
                 biased;
                 changed = view.changed() => changed,
@@ -122,7 +122,7 @@ impl DecisionLog {
     }
 
     /// Returns this node's decisions that match a query.
-    pub fn here(&self, asked: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
-        self.history.lock().about(asked, me)
+    pub fn here/*=>local_matches*/(&self, query: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
+        self.history.lock().about(query, me)
     }
 }

@@ -40,7 +40,7 @@ impl TraceService for Collector {
     }
 }
 
-/// What became of the spans of one test.
+/// The result of exporting the spans of one test.
 struct Outcome {
     exported: u64,
     lost: u64,
