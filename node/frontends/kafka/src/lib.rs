@@ -2,6 +2,17 @@
 //!
 //! [`KafkaListener`] accepts connections. The `connection` module frames and authenticates requests and orders their responses.
 //! The other modules each handle a family of APIs. Every node serves every partition and group, by forwarding to its leader.
+//!
+//! [`KafkaConfig`] is the `[kafka]` table, [`KafkaSockets`] holds the bound ports, and [`KafkaBackends`] holds the components of the
+//! node that handlers call. Each connection is one task on the client workers.
+//!
+//! Invariants:
+//! - Responses leave in the order of their requests.
+//! - Each record batch becomes one batch of events, which is stored whole or not at all. It is published with COMMITTED, whatever
+//!   `acks` the client sets.
+//! - A record that is converted to an event and back is unchanged.
+//! - A fetch keeps no state between requests.
+//! - Requests and responses count against the memory budget that the gRPC and HTTP frontends share.
 
 mod admin;
 mod brokers;

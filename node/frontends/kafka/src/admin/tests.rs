@@ -171,7 +171,7 @@ async fn metadata_names_this_node_or_the_load_balancer() {
 }
 
 #[tokio::test]
-async fn roles_limit_what_a_client_sees_creates_and_changes() {
+async fn roles_limit_describing_creating_and_altering() {
     let config = KafkaConfig { auto_create_topics: true, default_partitions: 1, ..KafkaConfig::default() };
     let server = TestServer::start_with_access_control(config).await;
     for (name, permission, pattern) in

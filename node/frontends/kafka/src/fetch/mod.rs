@@ -1,7 +1,7 @@
 //! Fetch: reads partitions from their shard leaders, converts the batches, and waits for new events.
 //!
 //! A fetch keeps no state between requests. It alternates between reading all partitions and waiting, until it has `min_bytes`, a
-//! partition has more than fits or has failed, or `max_wait_ms` is over.
+//! partition has more than fits or has failed, or `max_wait_ms` has elapsed.
 
 mod allocator;
 mod partition;
@@ -111,7 +111,7 @@ impl PendingFetch<'_> {
         self.topics.iter().flat_map(|topic| &topic.partitions)
     }
 
-    /// Reads and converts what the partitions have now.
+    /// Reads and converts the batches that are already available in the partitions.
     async fn read(&mut self) {
         let frontend = &self.context.frontend;
         let mut partitions: Vec<&mut PartitionFetch> = Vec::new();

@@ -3,7 +3,7 @@
 use weft_batch::Batch;
 use weft_net::budget::MemoryGrant;
 
-/// Upper bound of what an event gains in conversion: the names of CloudEvents headers, and two headers that are not stored.
+/// The most bytes that conversion adds to an event: the names of CloudEvents headers, and two headers that are not stored.
 const EVENT_GROWTH_BYTES_MAX: u64 = 160;
 /// A read is halved down to this size while the memory budget is short.
 const READ_BYTES_MIN: u64 = 16 << 10;

@@ -72,7 +72,7 @@ async fn join(context: &RequestContext, request: JoinGroupRequest) -> Result<Kaf
     until_shutdown(context, Box::pin(backend(context).join(&context.caller, group, join))).await
 }
 
-/// Returns an ID that nobody can guess, in Kafka's format: a prefix and a UUID.
+/// Returns an unguessable ID, in Kafka's format: a prefix and a UUID.
 fn new_member_id(context: &RequestContext, prefix: &str) -> String {
     let mut random = [0; 16];
     context.frontend.backends.host.entropy(&mut random);

@@ -29,7 +29,7 @@ pub(super) fn on_topic(context: &RequestContext, view: &ClusterView, name: &str)
         | granted(Permission::Admin, CREATE | DELETE | ALTER | ALTER_CONFIGS)
 }
 
-/// Returns the operations that the caller may perform on the cluster. Nobody can alter it through Kafka's API.
+/// Returns the operations that the caller may perform on the cluster. Kafka's API cannot alter the cluster.
 pub(super) fn on_cluster(context: &RequestContext, view: &ClusterView) -> i32 {
     if access::check_known(view, &context.caller).is_err() {
         return 0;

@@ -21,7 +21,7 @@ use crate::context::RequestContext;
 
 /// Kafka applies a request's timeout only to the wait for replicas, so a client may send one that no commit can meet.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The longest pause that a rejected client is asked for. The quota may be raised in the meantime.
+/// The longest throttle time that is sent to a rejected client. The quota may be raised in the meantime.
 const REJECTION_THROTTLE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of rejected batches per request whose errors have a message.
 const ERROR_MESSAGES_MAX: usize = 256;

@@ -30,7 +30,7 @@ pub(super) struct ConfigEdit<'a> {
     pub(super) value: Option<&'a str>,
 }
 
-/// What an edit does.
+/// The operation that a `ConfigEdit` applies to its setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConfigOperation {
     Set,

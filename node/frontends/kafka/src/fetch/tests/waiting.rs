@@ -26,7 +26,7 @@ async fn waits_until_the_partitions_have_min_bytes() {
 }
 
 #[tokio::test]
-async fn returns_what_it_has_after_max_wait() {
+async fn returns_available_records_after_max_wait() {
     let fixture = FetchFixture::start().await;
     fixture.publish_events(0, 1).await;
     let start = Instant::now();
