@@ -1,8 +1,8 @@
 //! Bootstraps a cluster with the expected number of empty nodes, or joins an existing one.
 //!
-//! The founder writes group 0's first membership to its journal before it takes a cluster id, and takes the id
-//! before it tells anybody. So after a crash at any point it either forgets a cluster that nobody knows of,
-//! or goes on with what it began; `Found` is sent until the registry is there, and hearing it twice does nothing.
+//! The bootstrapping node writes the registry's first membership to its journal before it stores a cluster ID, and
+//! stores the ID before it contacts other nodes. After a crash at any point, it either abandons a cluster that no other
+//! node knows of, or resumes the bootstrap. `Found` is resent until the registry is initialized, and is idempotent.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,17 +27,17 @@ use weft_registry::outgrown;
 use super::{Context, edges, old_copy};
 use crate::gossip::seeds::ADDRESSES_MAX;
 
-/// How long a node that is part of a cluster looks for another one of it before it goes on alone.
+/// How long a restarted member looks for another node of its cluster before it continues alone.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
-/// Between two rounds of questions.
-const ROUND_AFTER: Duration = Duration::from_millis(250);
-/// How long a node may take to answer one.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long one try to be registered may take.
+/// The pause between two rounds of probes.
+const ROUND_AFTER/*=>PROBE_INTERVAL*/: Duration = Duration::from_millis(250);
+/// The timeout of one probe.
+const ANSWER_TIMEOUT/*=>PROBE_TIMEOUT*/: Duration = Duration::from_secs(1);
+/// The timeout of one registration attempt.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
-/// What is in the way of a start is no news for this long: the others are starting, too.
-const NORMAL_FOR: Duration = Duration::from_secs(10);
-/// Voters of a new registry, at most.
+/// Startup delays are logged as warnings only after this long, because the other nodes may be starting too.
+const NORMAL_FOR/*=>WARN_AFTER*/: Duration = Duration::from_secs(10);
+/// The maximum number of voters of a new registry.
 const VOTERS_MAX: u64 = 5;
 
 /// Makes this node a registered member, however long it takes, and stops it if the cluster rejects it.
@@ -71,13 +71,14 @@ enum Exit {
     Other(String),
 }
 
-/// Has the replicas take part once each of their peers has accepted this start, or has had its time to refuse it. One that was away
-/// cannot tell an old copy of this node's folder: with that one alone it would elect leaders that lack what was committed.
-async fn take_part(context: &Context) -> Infallible {
+/// Lets the replicas participate in Raft once each of their peers has accepted this start, or has had time to reject
+/// it. A peer that was down cannot recognize an old copy of this node's data directory. Together with that peer alone,
+/// this node could elect leaders that lack committed entries.
+async fn take_part/*=>participate_when_accepted*/(context: &Context) -> Infallible {
     let accepts = |peer: NodeId| async move {
         let mut verdicts = context.links.verdicts();
         let is_up = |verdicts: &Arc<Verdicts>| matches!(verdicts.get(&peer), Some((_, Verdict::Up)));
-        // A link may be up here before the peer has decided. It answers only over one that it has accepted.
+        // A link may be up here before the peer has decided. A response proves that the peer has accepted it.
         loop {
             let _ = verdicts.wait_for(is_up).await;
             if context.ask(peer, Request::Probe(Probe {}), ANSWER_TIMEOUT).await.is_ok() {
@@ -86,7 +87,7 @@ async fn take_part(context: &Context) -> Infallible {
             sleep(ROUND_AFTER).await;
         }
     };
-    let time_is_over = async {
+    let timed_out = async {
         let _ = context.links.verdicts().wait_for(|verdicts| !verdicts.is_empty()).await;
         sleep(context.config.accept_timeout).await;
     };
@@ -94,7 +95,7 @@ async fn take_part(context: &Context) -> Infallible {
     tokio::select! {
         biased;
         _ = all_accept => {}
-        () = time_is_over => {
+        () = timed_out => {
             tracing::info!("not all peers responded within raft.accept_timeout; starting the replicas without them");
             context.groups.metrics().accept_timeouts.inc();
         }
@@ -103,9 +104,10 @@ async fn take_part(context: &Context) -> Infallible {
     std::future::pending().await
 }
 
-/// Resolves if this node's folder is of one cluster, and its seeds are of another: with a registry of one voter on that folder it
-/// would serve clients that mean the other. While it does not know, it is not ready.
-async fn astray(context: &Arc<Context>) -> String {
+/// Resolves if this node's data directory belongs to one cluster and its seeds to another. If the directory held a
+/// single-voter registry, the node would otherwise serve clients meant for the other cluster. The node is not ready
+/// until this check has passed.
+async fn astray/*=>detect_wrong_cluster*/(context: &Arc<Context>) -> String {
     let deadline = Instant::now() + ALONE_AFTER;
     let cluster = context.storage.identity().cluster.unwrap_or_default();
     while !context.registry.is_placed() {
@@ -128,8 +130,8 @@ async fn astray(context: &Arc<Context>) -> String {
     std::future::pending().await
 }
 
-/// Resolves if the cluster runs at a feature level that this node does not know.
-async fn left_behind(context: &Context) -> String {
+/// Resolves if the cluster runs at a feature level that this node does not support.
+async fn left_behind/*=>detect_unsupported_level*/(context: &Context) -> String {
     let known = context.record.level_max;
     let mut states = context.registry.states();
     let level = states.wait_for(|state| state.level() > known).await.map(|state| state.level());
@@ -139,7 +141,8 @@ async fn left_behind(context: &Context) -> String {
     }
 }
 
-/// Resolves only if the registry does not take this node as it was started. A node that is removed while it runs stops.
+/// Joins the cluster and registers this start. Resolves only if the registry rejects the node. If the node is removed
+/// while it runs, shuts it down.
 async fn become_member(context: &Arc<Context>) -> v1::Error {
     if registers_alone(context).await {
         // A data directory of another cluster must not record this start.
@@ -164,8 +167,8 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
     tracing::info!(cluster, name = context.record.name, "is part of the cluster");
     let name = &context.record.name;
     let is_edge = context.record.edge;
-    // Another folder that has its name is not its removal: the links find out who of the two stays. Edge nodes may have none
-    // with a node that knows both, and the newer one stays.
+    // Another data directory with this node's name does not mean removal, because the links decide which of the two
+    // stays. An edge node may have no link to a node that knows both, so for edge nodes the newer one stays.
     let removed =
         |state: &Arc<State>| state.is_superseded(context.me) && (is_edge || state.node_by_name(name).is_none());
     let removal = async { context.registry.states().wait_for(removed).await.is_ok() };
@@ -198,12 +201,12 @@ fn exit_message(rejection: &v1::Error) -> String {
     format!("{}: {}", weft_cluster::errors::reason(rejection.code()), rejection.message)
 }
 
-/// Says what is in the way: for information as long as that is how a start goes, as a warning after.
-fn grumble(since: Instant, what: &str, why: &str) {
+/// Logs a startup delay: at info level during the first `WARN_AFTER`, and as a warning afterwards.
+fn grumble/*=>log_delay*/(since: Instant, problem: &str, reason: &str) {
     if since.elapsed() < NORMAL_FOR {
-        tracing::info!("{what}: {why}");
+        tracing::info!("{problem}: {reason}");
     } else {
-        tracing::warn!("{what}: {why}");
+        tracing::warn!("{problem}: {reason}");
     }
 }
 
@@ -215,7 +218,7 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
         return resume(context).await;
     }
     if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(|group| !group.replicas().is_empty()) {
-        // Its founding was cut short before anybody was told.
+        // The bootstrap was interrupted before any other node was contacted.
         let voters = group.replicas();
         tracing::info!(voters = voters.len(), "resuming an interrupted bootstrap");
         return finish_founding(context, context.host.random_id()).await;
@@ -229,7 +232,7 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
             return join(context, node, cluster).await;
         }
         if context.storage.identity().cluster.is_some() {
-            // Another node has founded it with this one.
+            // Another node has included this one in its bootstrap.
             return Ok(());
         }
         let empty: BTreeMap<NodeId, NodeRecord> = answers
@@ -238,7 +241,7 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
             .filter_map(|(node, answer)| Some((*node, answer.node.clone()?)))
             .chain([(context.me, context.record.clone())])
             .collect();
-        // An edge node waits for a cluster that others found.
+        // An edge node never bootstraps. It waits to join a cluster.
         let expected = if context.record.edge { 0 } else { context.config.bootstrap_expect as usize };
         if empty.len() != last {
             last = empty.len();
@@ -263,8 +266,8 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
     }
 }
 
-/// What an empty node waits for, having met so many of those that are to found a cluster, itself included.
-fn unfounded(met: usize, expected: usize) -> String {
+/// Describes why an empty node is still waiting, given the number of empty nodes found, including itself.
+fn unfounded/*=>bootstrap_status*/(met: usize, expected: usize) -> String {
     match (met, expected) {
         (_, 0) => "this node is not in a cluster, and neither is any reachable node in node.seeds".into(),
         _ if met > expected => {
@@ -274,17 +277,17 @@ fn unfounded(met: usize, expected: usize) -> String {
     }
 }
 
-/// What became of a round of questions.
-pub(super) struct Probed {
-    /// By node, without this one.
+/// The results of one round of probes.
+pub(super) struct Probed/*=>ProbeResults*/ {
+    /// The responses by node, excluding this node.
     answers: BTreeMap<NodeId, ProbeAnswer>,
-    /// Addresses and members that were asked.
+    /// The number of addresses and members that were probed.
     others: usize,
-    /// Why there is no link to a seed: one of the two refuses the other, or its name has no address.
+    /// Why a seed has no link: either node rejects the other, or the seed's name does not resolve.
     problem: Option<String>,
 }
 
-/// Asks all seeds and members who they are.
+/// Queries all seeds and members for their identity and cluster.
 pub(super) async fn probe(context: &Arc<Context>) -> Probed {
     let mut addresses = Vec::<SocketAddr>::new();
     let mut problem = None;
@@ -296,7 +299,7 @@ pub(super) async fn probe(context: &Arc<Context>) -> Probed {
     }
     let known = context.members.borrow().clone();
     let mut nodes: Vec<NodeId> = known.keys().copied().filter(|node| *node != context.me).collect();
-    // A list of seeds may be the same for all nodes, and so name this one.
+    // All nodes may share one list of seeds, so it may include this node.
     addresses.retain(|at| *at != context.links.me().peer_address);
     let others = addresses.len() + nodes.len();
     let dialled = addresses.into_iter().map(|at| async move {
@@ -314,16 +317,16 @@ pub(super) async fn probe(context: &Arc<Context>) -> Probed {
     }
     nodes.sort_unstable();
     nodes.dedup();
-    let asked = nodes.into_iter().filter(|node| *node != context.me).map(|node| async move {
+    let probes = nodes.into_iter().filter(|node| *node != context.me).map(|node| async move {
         match context.ask(node, Request::Probe(Probe {}), ANSWER_TIMEOUT).await {
             Ok(Response::Probe(answer)) => Some((node, answer)),
             _ => None,
         }
     });
-    Probed { answers: futures::future::join_all(asked).await.into_iter().flatten().collect(), others, problem }
+    Probed { answers: futures::future::join_all(probes).await.into_iter().flatten().collect(), others, problem }
 }
 
-/// The voters of a new registry: spread over the zones, the smallest ids first; an odd number of them.
+/// Chooses an odd number of voters for a new registry, spread over the zones, lowest node IDs first.
 fn choose_voters(nodes: &mut [NodeRecord]) {
     let wanted = match nodes.len() {
         0..=2 => 1,
@@ -348,14 +351,15 @@ fn choose_voters(nodes: &mut [NodeRecord]) {
     }
 }
 
-async fn start_founding(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> io::Result<()> {
+async fn start_founding/*=>start_bootstrap*/(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> io::Result<()> {
     if context.storage.lost() {
         return Err(io::Error::other(
             "part of the journal in this data directory is lost; start with an empty data directory",
         ));
     }
     choose_voters(&mut nodes);
-    // The founder must vote, because its journal holds what was begun: it takes a seat if it has none.
+    // The bootstrapping node must be a voter, because its journal holds the first membership. If it was not chosen, it
+    // replaces voter 1.
     if let Some(mine) = nodes.iter().position(|node| node.id == context.me.0 && node.registry_replica_id == 0)
         && let Some(other) = nodes.iter().position(|node| node.registry_replica_id == 1)
     {
@@ -376,13 +380,14 @@ async fn start_founding(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> i
     finish_founding(context, cluster).await
 }
 
-async fn finish_founding(context: &Arc<Context>, cluster: u64) -> io::Result<()> {
+async fn finish_founding/*=>finish_bootstrap*/(context: &Arc<Context>, cluster: u64) -> io::Result<()> {
     context.storage.join_cluster(cluster).await?;
     context.links.join(cluster);
     resume(context).await
 }
 
-/// A member after a restart. If it is the founder and the registry is still empty, the founding goes on.
+/// Completes the bootstrap if this node has a registry replica and the registry is not yet initialized. Otherwise does
+/// nothing.
 async fn resume(context: &Arc<Context>) -> io::Result<()> {
     let Some(cluster) = context.storage.identity().cluster else { return Ok(()) };
     let Some(group) = context.groups.get(RaftGroup::REGISTRY) else { return Ok(()) };
@@ -390,7 +395,7 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
     while context.registry.state().cluster_id() == 0 {
         let voters = group.replicas();
         if voters.is_empty() {
-            // Told of the founding, but not yet reached by the registry's log.
+            // This node was included in the bootstrap, but has not yet received the registry's log.
             sleep(ROUND_AFTER).await;
             continue;
         }
@@ -402,7 +407,7 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
             replication: replication(context, nodes.len()),
             nodes: nodes.clone(),
         };
-        let told = nodes.iter().filter(|node| node.id != context.me.0).map(|node| {
+        let notices = nodes.iter().filter(|node| node.id != context.me.0).map(|node| {
             let to = NodeId(node.id);
             let name = node.name.clone();
             let request = Request::Found(found.clone());
@@ -412,9 +417,10 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
                 }
             }
         });
-        futures::future::join_all(told).await;
+        futures::future::join_all(notices).await;
         if context.registry.acting() && nodes.len() >= context.config.bootstrap_expect as usize {
-            // Some may be older than others: what all know is what the cluster begins with.
+            // The nodes may run different versions, so the cluster starts at the highest feature level that all
+            // support.
             let level = nodes.iter().map(|node| node.level_max).min().unwrap_or(0);
             let bootstrap =
                 Bootstrap { cluster_id: cluster, shards: found.shards, replication: found.replication, nodes, level };
@@ -432,8 +438,8 @@ fn replication(context: &Context, nodes: usize) -> u32 {
     context.config.replication.min(u32::try_from(nodes).unwrap_or(u32::MAX)).max(1)
 }
 
-/// The records of the nodes that found the cluster: those that answer, with the seats of the first membership.
-async fn founding_nodes(context: &Arc<Context>, voters: &BTreeMap<u64, NodeId>) -> Vec<NodeRecord> {
+/// Returns the records of the bootstrap's nodes that respond, with their replica IDs from the first membership.
+async fn founding_nodes/*=>bootstrap_nodes*/(context: &Arc<Context>, voters: &BTreeMap<u64, NodeId>) -> Vec<NodeRecord> {
     let Probed { answers, .. } = probe(context).await;
     let others = answers.into_iter().filter_map(|(node, answer)| {
         let ours = answer.empty || Some(answer.cluster_id) == context.storage.identity().cluster;
@@ -442,13 +448,13 @@ async fn founding_nodes(context: &Arc<Context>, voters: &BTreeMap<u64, NodeId>) 
     let mut nodes: BTreeMap<NodeId, NodeRecord> = others.collect();
     nodes.insert(context.me, context.record.clone());
     for record in nodes.values_mut() {
-        let seat = voters.iter().find(|(_, node)| node.0 == record.id).map(|(replica, _)| *replica);
-        record.registry_replica_id = seat.unwrap_or(0);
+        let replica_id = voters.iter().find(|(_, node)| node.0 == record.id).map(|(replica, _)| *replica);
+        record.registry_replica_id = replica_id.unwrap_or(0);
     }
     nodes.into_values().collect()
 }
 
-/// A founder says that this node is part of its cluster. Hearing it again does nothing.
+/// Handles a `Found` request, which includes this node in the cluster that `from` bootstraps. Idempotent.
 pub(super) async fn found(context: &Arc<Context>, from: NodeId, found: &Found) -> Result<(), v1::Error> {
     let refuse = |why: String| error(ErrorCode::FailedPrecondition, why);
     let failed = |failure: io::Error| error(ErrorCode::Internal, failure.to_string());
@@ -490,7 +496,7 @@ async fn join(context: &Arc<Context>, through: NodeId, cluster: u64) -> io::Resu
     Ok(())
 }
 
-/// Whether trying again is of no use: the folder is refused, or this version is too old.
+/// Whether a rejection is permanent: the data directory is rejected, or this version is too old.
 fn is_final(refused: &v1::Error) -> bool {
     matches!(refused.code(), ErrorCode::NodeRefused | ErrorCode::FeatureLevel)
 }
@@ -500,20 +506,20 @@ fn record(context: &Context) -> NodeRecord {
     NodeRecord { follows: edges::follows(context).map_or(0, |node| node.0), ..context.record.clone() }
 }
 
-/// Has the registry note what this node says of itself.
+/// Proposes this node's current record to the registry.
 ///
 /// # Errors
-/// The registry's refusal; that it has not answered in time.
+/// The registry's rejection, or a timeout.
 pub(super) async fn register_once(context: &Context) -> Result<(), v1::Error> {
     let register = Command::RegisterNode(RegisterNode { node: Some(record(context)) });
     let command = registry::command(register);
     context.registry.propose(&context.registry.own(), command, REGISTER_TIMEOUT).await.map(drop)
 }
 
-/// Makes the registry's record say what this start of the node is, until it does.
+/// Registers this start, retrying until the registry has its record.
 ///
 /// # Errors
-/// The registry does not take it: its folder is another node's, or its name is by now.
+/// Fails if the registry rejects the node permanently, for example because another node has its data directory or name.
 async fn register(context: &Arc<Context>) -> Result<(), v1::Error> {
     let since = Instant::now();
     loop {
@@ -526,13 +532,13 @@ async fn register(context: &Arc<Context>) -> Result<(), v1::Error> {
             if is_final(&refused) {
                 return Err(refused);
             }
-            // Who has this node's name or folder, too, says so to whoever dials.
+            // Dial the seeds, so that peers can report another node with this node's name or data directory.
             drop(probe(context).await);
             grumble(since, "this node is not registered yet", &refused.message);
             context.registry.waits_for(unregistered(context, &refused.message));
             sleep(ROUND_AFTER * 4).await;
         } else {
-            // The copy here follows.
+            // Wait until the local copy of the registry has the record.
             let mut states = context.registry.states();
             let mine = |state: &Arc<State>| {
                 state.node(context.me).is_some_and(|node| node.generation >= context.record.generation)
@@ -543,8 +549,8 @@ async fn register(context: &Arc<Context>) -> Result<(), v1::Error> {
     }
 }
 
-/// What a member waits for that cannot say that it has started.
-fn unregistered(context: &Context, why: &str) -> String {
+/// Describes why a member is not yet registered.
+fn unregistered/*=>registration_status*/(context: &Context, why: &str) -> String {
     let view = context.registry.view().borrow().clone();
     let silent = view.registry.nodes().filter(|node| !view.usable(NodeId(node.id))).map(|node| node.name.as_str());
     let silent: Vec<&str> = silent.collect();
@@ -561,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_node_says_what_it_waits_for() {
+    fn bootstrap_status_names_missing_nodes() {
         assert_eq!(unfounded(1, 3), "the cluster is not bootstrapped: found 1 of 3 nodes");
         assert!(unfounded(4, 3).ends_with("found 4 empty nodes, but raft.bootstrap_expect is 3"));
         assert!(unfounded(1, 0).contains("neither is any reachable node in node.seeds"));
@@ -580,11 +586,11 @@ mod tests {
         ];
         for (mut nodes, expected) in cases {
             choose_voters(&mut nodes);
-            let mut seated: Vec<_> = nodes.iter().filter(|n| n.registry_replica_id > 0).collect();
-            seated.sort_by_key(|n| n.registry_replica_id);
-            let replicas: Vec<u64> = seated.iter().map(|n| n.registry_replica_id).collect();
+            let mut voters: Vec<_> = nodes.iter().filter(|n| n.registry_replica_id > 0).collect();
+            voters.sort_by_key(|n| n.registry_replica_id);
+            let replicas: Vec<u64> = voters.iter().map(|n| n.registry_replica_id).collect();
             assert_eq!(replicas, (1..=expected.len() as u64).collect::<Vec<_>>());
-            let mut ids: Vec<u64> = seated.iter().map(|n| n.id).collect();
+            let mut ids: Vec<u64> = voters.iter().map(|n| n.id).collect();
             ids.sort_unstable();
             assert_eq!(ids, expected);
         }

@@ -106,10 +106,10 @@ impl RaftConfig {
         Ok(())
     }
 
-    /// What one group has of it.
+    /// Returns the settings of one group.
     pub(super) fn of_group(&self, group: RaftGroup) -> RaftGroupConfig {
         let (heartbeat, election, commit_linger) = match group {
-            // Each node acts by its own copy of the registry.
+            // No linger, because each node acts on its own copy of the registry.
             RaftGroup::REGISTRY => (self.registry_heartbeat, self.registry_election, Duration::ZERO),
             _ => (self.shard_heartbeat, self.shard_election, COMMIT_LINGER),
         };
@@ -129,11 +129,12 @@ impl RaftConfig {
     }
 }
 
-/// Of shards nobody reads a follower's state, and a new owner applies what it lacks before it acts.
+/// Shard commits may linger, because a follower's state is never read, and a new leader applies all entries before it
+/// acts.
 const COMMIT_LINGER: Duration = Duration::from_millis(50);
 /// A few round trips between zones.
 const ACCEPT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// More would not shorten the wait for a proposal much.
+/// A higher value would barely reduce the wait for a proposal.
 const IN_FLIGHT_MAX: usize = 8;
-/// The raft lane carries frames of 16 MiB.
+/// Frames on the Raft lane are limited to 16 MiB.
 const APPEND_BYTES_MAX: u64 = 12 << 20;

@@ -26,10 +26,11 @@ use weft_telemetry::decisions::DecisionLog;
 use super::machines::NodeMachines;
 use super::{RaftConfig, ReplicaParts};
 
-/// Leaderships that this node hands over at once. Each holds up its group's proposals, and all share the journals.
+/// The maximum number of concurrent transfers away from this node. Each blocks its group's proposals, and all share the
+/// journals.
 const TRANSFERS_MAX: usize = 8;
 
-/// All that there is one of on this node.
+/// The node-wide handles and state of this crate.
 pub(super) struct Context {
     pub(super) host: Arc<dyn Host>,
     pub(super) tasks: Tasks,
@@ -45,18 +46,18 @@ pub(super) struct Context {
     pub(super) config: RaftConfig,
     pub(super) registry: RegistryHandle,
     pub(super) owners: ShardOwners,
-    /// What is told to whoever asks why.
+    /// The log of decisions that `weft why` reads.
     pub(super) decisions: DecisionLog,
-    /// Cancels balancing: this node gives its leaderships away.
+    /// Set during a graceful shutdown. Stops balancing, because this node is transferring its leaderships away.
     pub(super) draining: watch::Sender<bool>,
-    /// Turns of those that hand a leadership over.
+    /// Limits concurrent leadership transfers to `TRANSFERS_MAX`.
     pub(super) transfers: Semaphore,
-    /// Peers that have said that they stop, by the generation that stops.
+    /// The peers that have announced their shutdown, each with its generation at that time.
     leaving: Mutex<BTreeMap<NodeId, Generation>>,
 }
 
 impl Context {
-    /// No replica runs yet.
+    /// Creates the context without starting any replica.
     pub(super) fn new(parts: ReplicaParts) -> Context {
         let me = NodeId(parts.me.id);
         let generation = Generation(parts.me.generation);
@@ -95,7 +96,7 @@ impl Context {
         }
     }
 
-    /// Whether a node may be given a leadership: it is up, and has not said that it stops.
+    /// Whether a node may receive a leadership: it is up and has not announced its shutdown.
     pub(super) fn may_lead(&self, view: &ClusterView, node: NodeId) -> bool {
         let leaving = self.leaving.lock().get(&node).copied();
         let back = |last: Generation| view.members.get(&node).is_some_and(|member| member.generation > last);
@@ -103,27 +104,27 @@ impl Context {
         view.usable(node) && leaving.is_none_or(back) && !stops
     }
 
-    /// A peer stops.
-    pub(super) fn leaves(&self, node: NodeId) {
+    /// Records that a peer is shutting down.
+    pub(super) fn leaves/*=>mark_leaving*/(&self, node: NodeId) {
         let generation = self.members.borrow().get(&node).map(|member| member.generation);
         if let Some(generation) = generation {
             self.leaving.lock().insert(node, generation);
         }
     }
 
-    /// Tells the links which starts of nodes the registry knows.
-    pub(super) fn tell_starts(&self, state: &State) {
+    /// Passes the starts that the registry records to the links.
+    pub(super) fn tell_starts/*=>sync_starts*/(&self, state: &State) {
         let others = state.nodes().filter(|node| node.id != self.me.0);
         self.links.met(others.map(|node| (NodeId(node.id), start_of(node))));
     }
 
-    /// The name of a node, for people.
+    /// The display name of a node.
     pub(super) fn name_of(&self, node: NodeId) -> String {
         self.registry.view().borrow().name_of(node)
     }
 
-    /// One control request to a peer.
-    pub(super) async fn ask(&self, to: NodeId, request: Request, timeout: Duration) -> Result<Response, v1::Error> {
+    /// Sends a control request to a peer. Link failures become `NOT_READY`.
+    pub(super) async fn ask/*=>request*/(&self, to: NodeId, request: Request, timeout: Duration) -> Result<Response, v1::Error> {
         let answer = self.links.ask(to, request, timeout).await;
         match answer.map_err(|lost| error(ErrorCode::NotReady, lost.to_string()))? {
             Some(Response::Error(refusal)) => Err(refusal),

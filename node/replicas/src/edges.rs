@@ -14,16 +14,16 @@ use weft_proto::internal::v1::registry_command::Command;
 
 use super::{Context, bootstrap};
 
-/// How often edge nodes that have gone are looked for, beside every change of the view.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long the registry may take to note it.
+/// How often to check for lost edge nodes, in addition to every change of the view.
+const LOOK_EVERY/*=>CHECK_INTERVAL*/: Duration = Duration::from_millis(500);
+/// The timeout for recording a loss in the registry.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two tries of an edge node to be known, or to find somebody to follow.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// An edge node that has followed nobody for so long asks the seeds.
+/// The pause between an edge node's attempts to update its record or to find a node to follow.
+const AGAIN_AFTER/*=>RETRY_INTERVAL*/: Duration = Duration::from_secs(1);
+/// An edge node that has followed no node for this long probes the seeds.
 const ALONE_MAX: Duration = Duration::from_secs(2);
 
-/// Has links with edge nodes, and all those of an edge node, opened when they are used: at the addresses in the registry.
+/// Enables on-demand links to edge nodes, or to all nodes if this is an edge node, using the addresses in the registry.
 pub(super) fn locate(context: &Context) {
     let states = context.registry.states();
     let is_edge = context.links.me().edge;
@@ -34,7 +34,7 @@ pub(super) fn locate(context: &Context) {
     }));
 }
 
-/// Whom the record of this node is to say that it follows.
+/// The node to record as the one that this node follows.
 pub(super) fn follows(context: &Context) -> Option<NodeId> {
     match context.links.me().edge {
         true => context.registry.source().borrow().0,
@@ -42,16 +42,16 @@ pub(super) fn follows(context: &Context) -> Option<NodeId> {
     }
 }
 
-/// Tells the registry of edge nodes that are gone, for as long as this node runs.
-pub(super) async fn watch_over(context: Arc<Context>) {
+/// Reports lost edge nodes to the registry, for as long as this node runs.
+pub(super) async fn watch_over/*=>report_lost*/(context: Arc<Context>) {
     let mut view = context.registry.view();
     let mut missed = Missed::default();
-    let mut look = interval(LOOK_EVERY);
+    let mut checks = interval(LOOK_EVERY);
     loop {
         tokio::select! {
             biased;
             changed = view.changed() => if changed.is_err() { return },
-            _ = look.tick() => {}
+            _ = checks.tick() => {}
         }
         let now = view.borrow_and_update().clone();
         let followers = context.registry.followers();
@@ -66,16 +66,16 @@ pub(super) async fn watch_over(context: Arc<Context>) {
     }
 }
 
-/// Has the record of this edge node say whom it follows, for as long as it has one. While it follows nobody, others are looked for
-/// at the seeds: those that it knows may have new addresses.
-pub(super) async fn stay_known(context: &Arc<Context>) {
+/// Keeps the `follows` field of this edge node's record up to date. While the node follows no other, it probes the
+/// seeds, because the nodes that it knows may have new addresses.
+pub(super) async fn stay_known/*=>maintain_record*/(context: &Arc<Context>) {
     let mut states = context.registry.states();
     let mut source = context.registry.source();
     loop {
-        let told = states.borrow_and_update().node(context.me).map(|record| NodeId(record.follows));
+        let recorded = states.borrow_and_update().node(context.me).map(|record| NodeId(record.follows));
         let (_, since) = *source.borrow_and_update();
-        match (told, follows(context)) {
-            (Some(told), Some(follows)) if told != follows => {
+        match (recorded, follows(context)) {
+            (Some(recorded), Some(follows)) if recorded != follows => {
                 if let Err(refused) = bootstrap::register_once(context).await {
                     tracing::info!(
                         reason = refused.message,

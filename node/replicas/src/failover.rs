@@ -20,20 +20,20 @@ use weft_raft::RaftReplica;
 
 use super::Context;
 
-/// How long a survivor may take to say where its logs end.
+/// The timeout for a survivor's report of where its logs end.
 const ENDS_TIMEOUT: Duration = Duration::from_millis(150);
-/// How long a peer may take to hear that a node is dead.
+/// The timeout for notifying a peer that a node is dead.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs for as long as the node does.
 pub(super) async fn run(context: Arc<Context>) {
     let deaths = watch::Sender::new(());
-    let stands = stand(&context, deaths.subscribe());
-    tokio::join!(follow(&context, &deaths), stands);
+    let elections = stand(&context, deaths.subscribe());
+    tokio::join!(follow(&context, &deaths), elections);
 }
 
-/// Watches the link's verdicts: a dead leader's lease binds its voters no longer.
-async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
+/// Watches the peers' status, and waives the leases of dead leaders.
+async fn follow/*=>watch_deaths*/(context: &Arc<Context>, deaths: &watch::Sender<()>) {
     let mut verdicts = context.links.verdicts();
     let mut leaderships = context.groups.leaderships();
     let mut known = Deaths::default();
@@ -43,7 +43,7 @@ async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
         let state = context.registry.state();
         for change in known.follow(&now) {
             match change {
-                // An edge node leads nothing.
+                // An edge node leads no groups.
                 Change::Lost(node, _) if state.is_apart(node) => {}
                 Change::Lost(node, generation) => {
                     lost(context, node, generation);
@@ -88,7 +88,7 @@ fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
     context.groups.all().into_iter().filter(|group| group.leadership().borrow().leader == Some(node)).collect()
 }
 
-fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
+fn lost/*=>on_node_dead*/(context: &Arc<Context>, node: NodeId, generation: Generation) {
     let groups = waive_leases(context, |leader| leader == node);
     tracing::info!(%node, groups, "a node is dead; starting elections in the Raft groups that it led");
     let name = context.name_of(node);
@@ -98,7 +98,7 @@ fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
             let context = context.clone();
             let request = Request::Dead(DeadNotice { node: node.0, generation: generation.0 });
             context.tasks.clone().spawn("dead notice", async move {
-                // A peer that misses it has its own detector.
+                // A peer that misses the notice has its own failure detector.
                 let _ = context.ask(peer.id, request, NOTICE_TIMEOUT).await;
             });
         }
@@ -106,7 +106,7 @@ fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
 }
 
 /// Elects leaders for the groups that have none.
-async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
+async fn stand/*=>run_elections*/(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
     let mut leaderships = context.groups.leaderships();
     let mut elections = Elections::new(context.me);
     let mut rng = SeededRng::new(context.host.random_id());
@@ -120,7 +120,7 @@ async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
         let death = if due.is_some_and(|due| due <= Instant::now()) {
             tokio::select! {
                 biased;
-                // More groups may be concerned, and fewer peers need to be asked.
+                // A new death restarts the round, because it may affect more groups and leaves fewer peers to query.
                 death = deaths.changed() => Some(death),
                 () = round(context, &groups, &mut elections, &mut rng) => None,
             }
@@ -140,9 +140,10 @@ async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
     }
 }
 
-/// One try for all of them.
+/// Runs one election attempt for all of `groups`.
 async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut Elections, rng: &mut SeededRng) {
-    // Until then it could ask nobody for a vote, and its terms would depose whom the others have elected meanwhile.
+    // Before then a replica cannot request votes, and its increased terms would later depose leaders that the others
+    // have elected.
     context.groups.taking_part().await;
     let begun = Instant::now();
     let ends = ask_voters(context, groups).await;
@@ -154,7 +155,8 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
         let survivors = others.chain([mine]).map(|(end, node)| Survivor {
             may_stand: end.voter,
             stays: context.may_lead(&view, node),
-            // The first membership is at 0 in term 0, and a voter has it.
+            // A last position of 0 means an empty log, except on a voter, which has the first membership at index 0 in
+            // term 0.
             last: Some(LogPosition { term: end.term, index: end.index }).filter(|last| end.voter || last.index > 0),
             replica: end.replica_id,
             node,
@@ -162,10 +164,10 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
         let survivors: Vec<Survivor> = survivors.collect();
         let answered = survivors.len();
         let voters = group.voters().len();
-        let asked =
+        let input =
             Input::Asked { group: group.id(), survivors, voters: group.members().voters, took, roll: rng.roll() };
         let mut stands = Vec::new();
-        elections.handle(Instant::now().into_std(), asked, &mut stands);
+        elections.handle(Instant::now().into_std(), input, &mut stands);
         if !stands.is_empty() && group.is_leaderless() {
             let text = format!(
                 "stands for election: it is next in line among the remaining replicas ({answered} of {voters})"
@@ -176,27 +178,27 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
     }
 }
 
-/// Where the logs of the voters that have no leader either end, by group: one request per node. Who votes is what this replica knows:
-/// the other may not have heard yet that it does, and grants its vote all the same.
-async fn ask_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
+/// Returns, by group, the log ends of the other voters that also have no leader. Sends one request per node. Voters are
+/// taken from this replica's membership: a peer may not yet know that it is a voter, but still grants its vote.
+async fn ask_voters/*=>query_voters*/(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
     let mut wanted: BTreeMap<NodeId, LogEnds> = BTreeMap::new();
     for group in groups {
         let id = group.id().0;
         let term = group.not_leading_up_to();
         let nodes: BTreeSet<NodeId> = group.voters().into_values().collect();
         for node in nodes.into_iter().filter(|node| *node != context.me) {
-            let ask = wanted.entry(node).or_default();
-            ask.groups.push(id);
-            ask.terms.push(term);
+            let request = wanted.entry(node).or_default();
+            request.groups.push(id);
+            request.terms.push(term);
         }
     }
     let verdicts = context.links.verdicts().borrow().clone();
-    let asks = wanted
+    let requests = wanted
         .into_iter()
         .filter(|(node, _)| !is_dead(&verdicts, *node))
-        .map(|(node, ask)| async move { (node, context.ask(node, Request::LogEnds(ask), ENDS_TIMEOUT).await) });
+        .map(|(node, request)| async move { (node, context.ask(node, Request::LogEnds(request), ENDS_TIMEOUT).await) });
     let mut ends: BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> = BTreeMap::new();
-    for (node, answer) in futures::future::join_all(asks).await {
+    for (node, answer) in futures::future::join_all(requests).await {
         let Ok(Response::LogEnds(answer)) = answer else { continue };
         for end in answer.ends.into_iter().filter(|end| !end.led) {
             ends.entry(RaftGroup(end.group)).or_default().push((end, node));
@@ -205,17 +207,17 @@ async fn ask_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<
     ends
 }
 
-/// Answers a survivor.
+/// Reports where the requested groups' logs end, to a node that is looking for a new leader.
 pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> LogEndsAnswer {
     for (id, term) in request.groups.iter().zip(&request.terms) {
-        // Who asks leads in none of these terms, whatever this replica has last heard. That happens to a leader
-        // that has voted for another who came no further.
+        // The requester leads in none of these terms, even if this replica still considers it the leader. That happens
+        // when a leader has voted for a candidate that then failed to win.
         if let Some(group) = context.groups.get(RaftGroup(*id)) {
             group.not_led_by(from, *term);
         }
     }
     if !context.groups.takes_part() {
-        // Nobody is to wait for a replica that cannot stand yet.
+        // Report nothing, so that the requester does not wait for a replica that cannot campaign yet.
         return LogEndsAnswer::default();
     }
     let groups = request.groups.iter().filter_map(|id| context.groups.get(RaftGroup(*id)));

@@ -1,7 +1,26 @@
 //! Manages this node's replicas of the registry and the shards.
 //!
-//! [`ReplicaManager`] bootstraps or joins a cluster, starts elections when a node dies, reconciles replicas with the shard table, and
-//! serves the related peer requests. Gossip tracks membership, and offline recovery handles quorum loss.
+//! [`ReplicaManager`] starts the replicas found on disk, serves the related peer requests, and runs these background
+//! tasks:
+//!
+//! - `bootstrap` bootstraps or joins a cluster, registers each start, and stops the node if the cluster rejects it.
+//! - `failover` starts elections as soon as a leader's node is declared dead.
+//! - `reconcile` creates, moves, rebuilds and deletes replicas to match the shard table, and balances leadership
+//!   (`transfer`). On the registry's leader it also plans the table.
+//! - `owners` announces the shards that this node leads, and `edges` tracks edge nodes.
+//!
+//! [`gossip`] tracks membership with SWIM, and [`recover`] handles quorum loss offline. The decisions are made by the
+//! state machines in `weft_cluster`. This crate does their I/O.
+//!
+//! # Invariants
+//!
+//! - A replica ID is never reused. A replica that may have lost votes or entries is fenced, and rebuilt under a new ID
+//!   from the registry.
+//! - Replicas send no Raft messages until all their peers have accepted this start, or `raft.accept_timeout` has
+//!   passed.
+//! - A running replica is deleted as obsolete only after a linearizable read of the registry confirms it, because the
+//!   local copy may be stale.
+//! - A replica with corrupt segments is fenced only when the other replicas form a majority without it.
 
 mod bootstrap;
 mod config;
@@ -49,29 +68,30 @@ pub use config::RaftConfig;
 use context::Context;
 pub use old_copy::old_copy_error;
 
-/// How long a control request of ours waits where nothing else is said.
+/// The default timeout of a control request.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a leadership transfer is retried while the leader changes.
 const TRANSFER_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long others may take to say what is free on their disks: a person waits for it.
+/// How long to wait for peers to report their free disk space. It is short, because an operator is waiting.
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A live node without a link to this one for so long is a problem: one that has just started has one sooner.
+/// A live node is reported as a problem after having no link to this one for this long. A node that has just started
+/// connects sooner.
 const LINK_MISSING_AFTER: Duration = Duration::from_secs(5);
 
-/// What the replicas are built from.
+/// The dependencies of [`ReplicaManager`].
 pub struct ReplicaParts {
     /// The I/O abstraction.
     pub host: Arc<dyn Host>,
     /// The spawner for background tasks.
     pub tasks: Tasks,
-    /// The storage, open.
+    /// The open storage.
     pub storage: Storage,
-    /// What `Storage::open` found.
+    /// The groups that `Storage::open` recovered.
     pub recovered: Vec<RecoveredGroup>,
-    /// The links, up.
+    /// The started links.
     pub links: Links,
     /// The members that gossip knows.
     pub members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
@@ -111,12 +131,12 @@ impl ReplicaManager {
         }
     }
 
-    /// Nodes that this one has had no link with for a while, and why.
+    /// Returns the nodes that this node has been unable to connect to for a while, each with the last error.
     pub fn missing_links(&self) -> Vec<(NodeId, String)> {
         self.context.links.missing(LINK_MISSING_AFTER)
     }
 
-    /// Bytes that are free on this node's disk.
+    /// The free bytes on this node's disk.
     pub fn free_bytes(&self) -> u64 {
         u64::try_from(self.context.storage.metrics().free_bytes.get()).unwrap_or(0)
     }
@@ -125,7 +145,7 @@ impl ReplicaManager {
     pub async fn free_bytes_of_all(&self) -> BTreeMap<NodeId, u64> {
         let view = self.context.registry.view().borrow().clone();
         let me = view.me;
-        let ask = |node: NodeId| async move {
+        let query = |node: NodeId| async move {
             if node == me {
                 return Some((node, self.free_bytes()));
             }
@@ -134,14 +154,14 @@ impl ReplicaManager {
                 _ => None,
             }
         };
-        let holds = |node: &NodeId| view.usable(*node) && !view.registry.is_apart(*node);
-        let asked: Vec<_> = view.members.keys().copied().filter(holds).map(ask).collect();
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        let is_data_node = |node: &NodeId| view.usable(*node) && !view.registry.is_apart(*node);
+        let queries: Vec<_> = view.members.keys().copied().filter(is_data_node).map(query).collect();
+        futures::future::join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Returns this node's recorded decisions that match a query.
-    pub fn decisions(&self, asked: &AskDecisions) -> Vec<DecisionRecord> {
-        self.context.decisions.here(asked, self.context.me)
+    pub fn decisions(&self, query: &AskDecisions) -> Vec<DecisionRecord> {
+        self.context.decisions.here(query, self.context.me)
     }
 
     /// Builds an explanation from the recorded decisions of all nodes.
@@ -156,7 +176,7 @@ impl ReplicaManager {
     }
 
     /// Returns the reason if this node has not confirmed that it is in the intended cluster, or receives no updates from it.
-    pub fn displaced(&self) -> Option<String> {
+    pub fn displaced/*=>isolation_reason*/(&self) -> Option<String> {
         let Context { registry, links, .. } = &*self.context;
         let (follows, since) = *registry.source().borrow();
         let is_alone = links.me().edge && follows.is_none() && since.elapsed() >= LINK_MISSING_AFTER;
@@ -164,8 +184,8 @@ impl ReplicaManager {
         unknown.then(|| "this node is looking for another member of its cluster at node.seeds".into())
     }
 
-    /// Makes the handles and starts this node's replica of the registry if it has one. Does not wait for peers. If
-    /// its data cannot be read, it is fenced.
+    /// Creates the manager and the registry handle, and starts this node's registry replica, if any. Does not wait for
+    /// peers. A replica whose data cannot be read is fenced.
     pub async fn open(mut parts: ReplicaParts) -> (ReplicaManager, RegistryHandle) {
         let recovered = std::mem::take(&mut parts.recovered);
         let context = Arc::new(Context::new(parts));
@@ -187,12 +207,11 @@ impl ReplicaManager {
         (ReplicaManager { context, recovered: Arc::new(Mutex::new(rest)) }, registry)
     }
 
-    /// Starts the replicas found on disk, then founds or joins the cluster in the background, follows the
-    /// shard table and watches for dead leaders. Call it before `links.serve`. A replica whose data cannot be read is
-    /// fenced.
+    /// Starts the remaining replicas found on disk, fencing any whose data cannot be read. Then starts the background
+    /// tasks for bootstrap, reconciliation and failover. Call this before `Links::set_handler`.
     ///
     /// # Errors
-    /// It was called before.
+    /// Fails if it was called before.
     pub async fn serve(&self, shards: ShardManager) -> io::Result<()> {
         let context = &self.context;
         context.machines.serve(shards)?;
@@ -203,7 +222,7 @@ impl ReplicaManager {
         let tasks = &context.tasks;
         tasks.spawn("owners", owners::announce(context.clone()));
         if !context.links.me().edge {
-            // An edge node has no groups, and nobody follows it.
+            // An edge node has no Raft groups and no followers.
             tasks.spawn("failover", failover::run(context.clone()));
             tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
             tasks.spawn("edge nodes", edges::watch_over(context.clone()));
@@ -219,7 +238,7 @@ impl ReplicaManager {
         self.context.groups.get(group)
     }
 
-    /// How many groups are fenced, published on change.
+    /// Watches the number of fenced groups.
     pub fn fenced_count(&self) -> watch::Receiver<u32> {
         self.context.groups.fenced_count()
     }
@@ -237,7 +256,7 @@ impl ReplicaManager {
         let deadline = Instant::now() + timeout;
         let peers = context.links.peers().into_iter();
         let left = peers.map(|peer| async move {
-            // A peer that does not hear it finds out by itself.
+            // A peer that misses the notice detects the shutdown when the link closes.
             let _ = context.ask(peer.id, Request::Leaving(Leaving {}), Duration::from_millis(200)).await;
         });
         futures::future::join_all(left).await;
@@ -247,14 +266,14 @@ impl ReplicaManager {
     }
 
     /// Returns whether this node was removed from its cluster after all its replicas had moved, so that its data is no longer needed.
-    pub fn are_elsewhere(&self) -> bool {
+    pub fn are_elsewhere/*=>is_decommissioned*/(&self) -> bool {
         let state = self.context.registry.state();
         let me = self.context.me;
         let here = |row: &ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == me.0);
         state.is_superseded(me) && !state.shards().any(here)
     }
 
-    /// Second step: stops all replicas. The storage may be closed afterwards.
+    /// Second step of a graceful shutdown: stops all replicas. The storage may be closed afterwards.
     pub async fn stop(&self) {
         self.context.groups.stop().await;
     }
@@ -272,7 +291,8 @@ impl ReplicaManager {
                 Ok(epoch) => return Ok(epoch),
                 Err(failure) => failure,
             };
-            // The leader also transfers a shard to its preferred node by itself. If that wins, the request fails although `to` leads.
+            // The leader also transfers shards to their preferred nodes. If such a transfer comes first, the request
+            // fails although `to` leads.
             if let Some(epoch) = transfer::announced(&self.context, group, previous, to).await {
                 return Ok(epoch);
             }
@@ -318,7 +338,8 @@ impl ReplicaManager {
             .of_group(id, format!("transfers leadership to {name}: requested by {}", caller.principal));
         let before = group.leadership().borrow().epoch;
         let handed = group.transfer(to).await;
-        // This replica knows its successor only once the new term is on its disk, and a slow disk may be why it hands over.
+        // This replica learns of its successor only once the new term is on its disk, and a slow disk may be the reason
+        // for the transfer. So also check the successor's announcement.
         let announced = transfer::known_owner(&self.context, id);
         let successor = announced.filter(|owner| owner.node == to && owner.epoch > before);
         if let (Err(ProposeError::Unknown), Some(owner)) = (&handed, successor) {

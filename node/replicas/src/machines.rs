@@ -12,7 +12,7 @@ use weft_storage::Storage;
 
 use super::RaftConfig;
 
-/// What `weft-raft` asks for.
+/// Creates the state machines for `weft-raft`.
 pub(super) struct NodeMachines {
     registry: RegistryHandle,
     storage: Storage,
@@ -25,10 +25,10 @@ impl NodeMachines {
         NodeMachines { registry, storage, config, shards: OnceLock::new() }
     }
 
-    /// From now on there are machines for shards.
+    /// Enables the creation of shard state machines.
     ///
     /// # Errors
-    /// It was called before.
+    /// Fails if it was called before.
     pub(super) fn serve(&self, shards: ShardManager) -> io::Result<()> {
         self.shards.set(shards).map_err(|_| io::Error::other("the shards are served already"))
     }

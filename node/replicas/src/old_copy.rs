@@ -19,7 +19,8 @@ pub(super) fn is_reported_by(error: &v1::Error) -> bool {
     error.code() == ErrorCode::NodeRefused && error.message.contains("old copy")
 }
 
-/// Marks the data directory, because the next start may reach only peers that cannot tell. Returns the error to exit with.
+/// Marks the data directory, because the next start may reach only peers that cannot recognize the old copy. Returns
+/// the error to exit with.
 pub(super) async fn reject(context: &Context, reason: String) -> String {
     let error = old_copy_error(&context.record.name, &reason);
     context.storage.reject(reason).await;

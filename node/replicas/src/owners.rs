@@ -14,13 +14,13 @@ use weft_registry::owners::OwnerMap;
 
 use super::Context;
 
-/// Every owner says again what it owns this often, for peers that missed it.
+/// How often a leader repeats its full announcement, for peers that missed it.
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// How long one notice waits for its peer.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What this node acts for.
-fn mine(context: &Context) -> OwnerMap {
+/// Returns the shards of which this node is the acting leader.
+fn mine/*=>led_shards*/(context: &Context) -> OwnerMap {
     let mut mine = OwnerMap::new();
     for group in context.groups.all() {
         let leadership = group.leadership().borrow().clone();
@@ -31,13 +31,14 @@ fn mine(context: &Context) -> OwnerMap {
     mine
 }
 
-/// Announces what this node acts for: what is new to all peers, all to a peer that is new. Edge nodes hear it from whom they follow.
+/// Announces the shards that this node leads: changes to all peers, and the full list to new peers. Edge nodes get the
+/// announcements from the node that they follow.
 pub(super) async fn announce(context: Arc<Context>) {
     let mut leaderships = context.groups.leaderships();
     let mut verdicts = context.links.verdicts();
     let mut repeat = interval(REPEAT_AFTER);
-    let mut said = OwnerMap::new();
-    let mut told: BTreeSet<NodeId> = BTreeSet::new();
+    let mut announced = OwnerMap::new();
+    let mut notified: BTreeSet<NodeId> = BTreeSet::new();
     loop {
         let again = tokio::select! {
             biased;
@@ -48,7 +49,7 @@ pub(super) async fn announce(context: Arc<Context>) {
         let now = mine(&context);
         context.owners.learn(now.clone());
         let fresh: OwnerMap =
-            now.iter().filter(|(shard, owner)| said.get(shard) != Some(owner)).map(|(s, o)| (*s, *o)).collect();
+            now.iter().filter(|(shard, owner)| announced.get(shard) != Some(owner)).map(|(s, o)| (*s, *o)).collect();
         let state = context.registry.state();
         let up: BTreeSet<NodeId> = {
             let verdicts = verdicts.borrow_and_update();
@@ -56,23 +57,23 @@ pub(super) async fn announce(context: Arc<Context>) {
             up.filter(|node| !state.is_apart(*node)).collect()
         };
         for peer in &up {
-            let all = again || !told.contains(peer);
+            let all = again || !notified.contains(peer);
             let owned = if all { &now } else { &fresh };
             if !owned.is_empty() {
                 tell(&context, *peer, owned);
             }
         }
-        (said, told) = (now, up);
+        (announced, notified) = (now, up);
     }
 }
 
-fn tell(context: &Arc<Context>, peer: NodeId, owned: &OwnerMap) {
+fn tell/*=>send_notice*/(context: &Arc<Context>, peer: NodeId, owned: &OwnerMap) {
     let owned = owned.iter().map(|(shard, owner)| Owned { shard: shard.0, epoch: owner.epoch.0, owner: owner.node.0 });
     let request = Request::Owned(OwnedNotice { owned: owned.collect() });
     let context = context.clone();
     context.tasks.clone().spawn("owned notice", async move {
         if let Err(error) = context.ask(peer, request, NOTICE_TIMEOUT).await {
-            tracing::debug!(%peer, error = error.message, "an owner's notice was not taken");
+            tracing::debug!(%peer, error = error.message, "cannot announce shard leadership to a peer");
         }
     });
 }

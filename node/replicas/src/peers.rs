@@ -28,7 +28,8 @@ impl ReplicaManager {
         let cluster = context.storage.identity().cluster;
         ProbeAnswer {
             node: Some(context.record.clone()),
-            // A founding that has begun is no longer empty, even if the cluster has no id yet. An edge node founds nothing.
+            // A node that has started a bootstrap is not empty, even if it has no cluster ID yet. An edge node never
+            // bootstraps.
             empty: !context.record.edge && cluster.is_none() && context.storage.log(RaftGroup::REGISTRY).is_none(),
             cluster_id: cluster.unwrap_or(0),
             registry_leader: context.registry.leader().map_or(0, |leader| leader.0),
@@ -67,7 +68,7 @@ impl ReplicaManager {
         failover::log_ends(&self.context, from, request)
     }
 
-    /// `from` leads these shards now.
+    /// Records the shards that `from` announces it leads.
     pub fn owned(&self, from: NodeId, notice: &OwnedNotice) {
         self.context.owners.notice(from, notice);
     }
@@ -78,12 +79,12 @@ impl ReplicaManager {
         self.context.leaves(from);
     }
 
-    /// A registry watch of `from`: a stream of Lane::Control whose first frame (a `WatchRequest`) is `first`.
+    /// Serves a registry watch of `from`. `first` is the stream's first frame, a `WatchRequest`.
     pub async fn watch(&self, from: NodeId, first: Bytes, stream: LinkStream) {
         weft_registry::serve_watch(&self.context.registry, from, first, stream).await;
     }
 
-    /// A segment file for a peer: a stream of Lane::Bulk whose first frame (a `FetchRequest`) is `first`.
+    /// Sends a segment file to a peer. `first` is the stream's first frame, a `FetchRequest`.
     pub async fn fetch(&self, from: NodeId, first: Bytes, stream: LinkStream) {
         if let Err(error) = fetch::serve(&self.context.storage, first, stream).await {
             tracing::warn!(%from, %error, "cannot send a segment file to a peer");

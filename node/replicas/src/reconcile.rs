@@ -24,26 +24,27 @@ use weft_raft::RaftReplica;
 use super::Context;
 use super::transfer::{balance, hand_over};
 
-/// How often all is compared, beside every change of the nodes and of the table.
+/// The interval between rounds, which also run on every change of a leadership, the nodes or the table.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
 /// How long a change of the registry may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader that is to go looks for a successor before it tries again in the next round.
+/// How long a leader that must step down looks for a successor before it retries in the next round.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Stand for plans of the shard table and of the registry's seats among the groups that are busy.
+/// Pseudo group IDs that mark a plan for the shard table, or for the registry's voters, as in flight in `busy`.
 const TABLE: RaftGroup = RaftGroup(u64::MAX);
-const SEATS: RaftGroup = RaftGroup(u64::MAX - 1);
+const SEATS/*=>VOTERS*/: RaftGroup = RaftGroup(u64::MAX - 1);
 
-/// What the rounds remember.
+/// The state kept between rounds.
 #[derive(Default)]
-struct Memory {
+struct Memory/*=>ReconcileState*/ {
     founding: Founding,
     absences: Absences,
     successions: Successions,
     repairs: Repairs,
-    /// Replica ids up to this one may have been in use before the journal lost frames. Asked for once per process.
-    doubtful: Option<u64>,
-    /// Groups that are being changed by a task of their own.
+    /// The highest replica ID that may have been in use before the journal lost frames. Read from the registry once per
+    /// process.
+    doubtful/*=>suspect_replica_id_max*/: Option<u64>,
+    /// The groups that a background task is changing.
     busy: Arc<Mutex<BTreeSet<RaftGroup>>>,
 }
 
@@ -62,7 +63,7 @@ pub(super) async fn run(context: Arc<Context>) {
             changed = states.changed() => if changed.is_err() { return } else { false },
         };
         let state = states.borrow_and_update().clone();
-        // Topics and the like come by the thousand, and move no replica.
+        // Skip changes that move no replica, such as new topics, of which there may be thousands.
         if state.cluster_id() == 0 || !is_due && state.has_places_of(&seen) {
             continue;
         }
@@ -95,11 +96,12 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
     delete(context, state).await
 }
 
-/// Takes replicas out of use whose segments were found damaged, their leadership first: but only where the others can
-/// go on without this one and fill its successor. Until then what is damaged is an error for its readers.
+/// Fences replicas with corrupt segments after transferring their leadership, but only if the other replicas can
+/// continue and rebuild this one. Until then, reads of the corrupt data fail.
 ///
-/// The registry is asked first, and replaces one replica of a group at a time: two that each count on the other must not both go.
-async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) {
+/// The registry must agree first, and replaces one replica of a group at a time, so that two replicas that rely on each
+/// other are not both fenced.
+async fn fence/*=>fence_corrupt*/(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) {
     for group in context.groups.all() {
         let id = group.id();
         let now = Instant::now();
@@ -114,7 +116,8 @@ async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory
                 leave().await;
                 context.groups.fence(id, reason).await;
             }
-            // It cannot fill others. The next leader's data may be no better, so the group is not handed on again and again.
+            // A corrupt leader cannot rebuild other replicas. The next leader's data may be corrupt too, so transfers
+            // are rate-limited.
             Repair::Wait if !is_settled && group.leadership().borrow().acting && memory.successions.may(id) => {
                 memory.successions.handed(now.into_std(), id);
                 leave().await;
@@ -124,19 +127,19 @@ async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory
     }
 }
 
-/// Asks the registry for a new replica in place of one here that has failed. The answer comes with the table.
-fn ask_for_successor(context: &Arc<Context>, id: RaftGroup, failed: u64) {
+/// Requests that the registry replace a failed replica of this node. The new replica ID arrives with the shard table.
+fn ask_for_successor/*=>request_replacement*/(context: &Arc<Context>, id: RaftGroup, failed: u64) {
     let context = context.clone();
     context.tasks.clone().spawn("replica replacement", async move {
         propose(&context, Command::ReplaceReplica(ReplaceReplica { group: id.0, replica_id: failed })).await;
     });
 }
 
-/// Has replicas here that failed a check come back under a new id, empty, to be filled by the others.
-async fn heal(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) -> io::Result<()> {
+/// Replaces fenced replicas with empty ones under new IDs, which their leaders then rebuild.
+async fn heal/*=>rebuild_fenced*/(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) -> io::Result<()> {
     for id in context.groups.all_fenced().into_keys() {
         let Some(given) = replica_on(state, id, context.me) else { continue };
-        // 0: of a damaged journal it is not known which replica it was.
+        // The ID is 0 if the record that held it was in a corrupt part of the journal.
         let had = context.storage.log(id).map(|log| log.replica()).filter(|replica| *replica != 0);
         let leader = match id.shard() {
             None => context.registry.leader(),
@@ -157,7 +160,8 @@ async fn heal(context: &Arc<Context>, state: &State, view: &ClusterView, memory:
     Ok(())
 }
 
-/// Makes the replicas that this node should have. One that is fenced must not vote: `heal` sees to it.
+/// Creates the replicas that the table assigns to this node. Fenced ones must not vote, and are left to
+/// `rebuild_fenced`.
 async fn create(context: &Arc<Context>, state: &State, memory: &mut Memory) -> io::Result<()> {
     let shards = state.shards().map(|row| RaftGroup::of(ShardId(row.shard)));
     for id in std::iter::once(RaftGroup::REGISTRY).chain(shards) {
@@ -175,9 +179,9 @@ async fn create(context: &Arc<Context>, state: &State, memory: &mut Memory) -> i
     Ok(())
 }
 
-/// The newest replica id that this node may have had before it lost a part of its journal: all that are given out up to
-/// now, as the registry's leader knows them.
-async fn doubtful(context: &Arc<Context>, memory: &mut Memory) -> io::Result<u64> {
+/// Returns the highest replica ID that this node may have had before it lost part of its journal: the highest that the
+/// registry's leader has assigned so far.
+async fn doubtful/*=>suspect_replica_id_max*/(context: &Arc<Context>, memory: &mut Memory) -> io::Result<u64> {
     if let Some(newest) = memory.doubtful {
         return Ok(newest);
     }
@@ -190,7 +194,7 @@ async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) 
     for row in state.shards() {
         let id = RaftGroup::of(ShardId(row.shard));
         let Some(group) = context.groups.get(id) else { continue };
-        // Only the first replicas: one that comes later is given the membership by the leader.
+        // Only a shard's initial replicas do this. Later ones receive the membership from the leader.
         if !row.replicas.iter().any(|replica| replica.replica_id == group.replica().0) {
             continue;
         }
@@ -210,15 +214,15 @@ async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) 
 }
 
 /// Moves the memberships of the groups that this node leads towards the table, a step at a time.
-fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
+fn change/*=>change_memberships*/(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
     for group in context.groups.all() {
         if !group.leadership().borrow().acting {
             continue;
         }
         let Some(wanted) = wanted(state, group.id()) else { continue };
-        let told = state.is_settled(group.id());
+        let is_settled = state.is_settled(group.id());
         let present: BTreeMap<u64, NodeId> = group.replicas();
-        if wanted.is_empty() || (present == wanted && group.voters() == wanted && told) {
+        if wanted.is_empty() || (present == wanted && group.voters() == wanted && is_settled) {
             continue;
         }
         let id = group.id();
@@ -228,7 +232,7 @@ fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
         let context = context.clone();
         let busy = memory.busy.clone();
         context.tasks.clone().spawn("replica move", async move {
-            if let Err(error) = step(&context, &group, &wanted, told).await {
+            if let Err(error) = step(&context, &group, &wanted, is_settled).await {
                 tracing::warn!(group = %id, %error, "a step of a replica move failed; retrying");
             }
             busy.lock().remove(&id);
@@ -236,18 +240,18 @@ fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
     }
 }
 
-/// One step of the leader of a group towards what the table says.
+/// Takes one step, as the group's leader, towards the membership in the table.
 async fn step(
     context: &Arc<Context>,
     group: &RaftReplica,
     wanted: &BTreeMap<u64, NodeId>,
-    told: bool,
+    is_settled: bool,
 ) -> io::Result<()> {
     if !group.settled() {
         return group.finish_change().await;
     }
     let voters: BTreeSet<u64> = group.voters().into_keys().collect();
-    let now = Membership { leader: (group.replica().0, context.me), replicas: group.replicas(), voters, told };
+    let now = Membership { leader: (group.replica().0, context.me), replicas: group.replicas(), voters, told: is_settled };
     let view = context.registry.view().borrow().clone();
     let node = |replica: u64| wanted.get(&replica).or(now.replicas.get(&replica)).copied();
     let answers = |replica: u64| node(replica).is_some_and(|node| view.usable(node));
@@ -272,11 +276,11 @@ async fn step(
         Some(Move::DropLearners(idle)) => group.drop_learners(idle).await,
         Some(Move::Tell) => {
             let replica_ids = wanted.keys().copied().collect();
-            let over = match group.id().shard() {
+            let completed = match group.id().shard() {
                 None => Command::SeatsTaken(SeatsTaken { replica_ids }),
                 Some(shard) => Command::ShardMoved(ShardMoved { shard: shard.0, replica_ids }),
             };
-            propose(context, over).await;
+            propose(context, completed).await;
             Ok(())
         }
     }
@@ -289,7 +293,8 @@ async fn propose(context: &Context, command: Command) {
     }
 }
 
-/// At the registry's leader: changes the registry's voters and the shard table, one plan of each at a time.
+/// On the registry's leader, plans changes to the registry's voters and the shard table. At most one plan of each kind
+/// is in flight.
 fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory: &mut Memory) {
     let now = Instant::now().into_std();
     memory.absences.look(now, state, view);
@@ -306,8 +311,8 @@ fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory
     }
 }
 
-/// Proposes a plan, unless one of its kind is on its way.
-fn plan_alone(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'static str, plan: Command) {
+/// Proposes a plan, unless one of the same kind is in flight.
+fn plan_alone/*=>propose_plan*/(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'static str, plan: Command) {
     if !memory.busy.lock().insert(mark) {
         return;
     }
@@ -327,8 +332,8 @@ fn plan_alone(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'st
     });
 }
 
-/// Notes where a shard is to be, and which nodes it has to do without.
-fn note_plan(context: &Context, planned: &PlannedShard) {
+/// Records a shard's planned placement in the decision log, with the reason for each node that loses its replica.
+fn note_plan/*=>record_plan*/(context: &Context, planned: &PlannedShard) {
     let view = context.registry.view().borrow().clone();
     let name = |node: &u64| view.name_of(NodeId(*node));
     let names: Vec<String> = planned.nodes.iter().map(name).collect();
@@ -347,16 +352,17 @@ fn note_plan(context: &Context, planned: &PlannedShard) {
     context.decisions.of_group(RaftGroup::of(ShardId(planned.shard)), text);
 }
 
-/// Removes replicas that the table no longer has here. A copy of the table may be old, so it is read anew.
+/// Deletes the replicas that the table does not assign to this node. The local copy of the table may be stale, so a
+/// linearizable read confirms it first.
 async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
     let stale = |state: &State, group: &RaftReplica| is_left_over(state, group.id(), context.me, group.replica().0);
-    let doubtful: Vec<RaftReplica> = context.groups.all().into_iter().filter(|group| stale(state, group)).collect();
-    if doubtful.is_empty() {
+    let candidates: Vec<RaftReplica> = context.groups.all().into_iter().filter(|group| stale(state, group)).collect();
+    if candidates.is_empty() {
         return Ok(());
     }
     let Ok(state) = context.registry.read(PROPOSE_TIMEOUT).await else { return Ok(()) };
-    for group in doubtful.into_iter().filter(|group| stale(&state, group)) {
-        // As long as its own group counts it in, it stays: the move is not over.
+    for group in candidates.into_iter().filter(|group| stale(&state, group)) {
+        // Keep a replica that is still a voter and the acting leader, because its move is not complete.
         let counted = group.voters().get(&group.replica().0) == Some(&context.me) && group.leadership().borrow().acting;
         if counted {
             continue;

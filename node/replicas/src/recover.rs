@@ -19,8 +19,8 @@ use weft_proto::internal::v1::{
 use weft_raft::offline::{self, Logged};
 use weft_storage::{RecoveredGroup, Storage};
 
-fn invalid(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+fn invalid(problem: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, problem.to_string())
 }
 
 /// The cluster data that remains in a node's data directory.
@@ -28,11 +28,11 @@ fn invalid(what: impl std::fmt::Display) -> io::Error {
 pub struct Survey {
     /// The ID of the node's cluster.
     pub cluster: u64,
-    /// Its store id.
+    /// The node's store ID.
     pub node: NodeId,
     /// The number of times that the data directory was opened.
     pub generation: Generation,
-    /// Its replicas, without those that failed a check.
+    /// The node's replicas, except those that failed an integrity check.
     pub survivors: Vec<Survivor>,
     /// Human-readable descriptions of the replicas that failed an integrity check.
     pub damaged: Vec<String>,
@@ -77,7 +77,7 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
             Ok(())
         })
         .await?;
-        // One that nothing has come to yet has nothing to go on with.
+        // A replica that has not received any membership has nothing to recover.
         if let Some(last) = log.state().last.filter(|_| !members.replicas.is_empty()) {
             let group = found.group;
             let replica = log.replica();
@@ -203,10 +203,11 @@ impl Plan {
     /// # Errors
     ///
     /// Fails on a disk error.
-    pub async fn carry_out(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
+    pub async fn carry_out/*=>apply*/(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
         for survivor in &here.survivors {
-            let (group, Some(log)) = (survivor.group, storage.log(survivor.group)) else { continue };
+            let group = survivor.group;
+            let Some(log) = storage.log(group) else { continue };
             match self.fates.get(&group) {
                 Some(Fate::Alone(replica, _)) if *replica == survivor.replica => {
                     let entry = (group == RaftGroup::REGISTRY).then(|| self.entry().encode_to_vec().into());

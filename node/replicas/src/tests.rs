@@ -1,5 +1,5 @@
-//! Whole nodes as far as Raft goes: real links on loopback, the real storage on a disk in memory. Each node has
-//! a runtime of its own, so it can be killed: nothing is said to anybody, the kernel closes its sockets.
+//! Tests of whole nodes at the Raft level, with real links on loopback and real storage on an in-memory disk. Each node
+//! has its own runtime, so it can be killed: it sends no notification, and the kernel closes its sockets.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs outside a simulated node")]
 
@@ -44,9 +44,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Members = Arc<BTreeMap<NodeId, Member>>;
 
-/// Emptied when the node is killed, so that nothing keeps its sockets.
+/// Dispatches peer requests. Emptied when the node is killed, so that it does not keep the node's sockets open.
 #[derive(Clone)]
-struct Door(Arc<parking_lot::Mutex<Option<ReplicaManager>>>);
+struct Door/*=>PeerHandler*/(Arc<parking_lot::Mutex<Option<ReplicaManager>>>);
 
 impl Door {
     fn replicas(&self) -> ReplicaManager {
@@ -83,7 +83,7 @@ impl Inbound for Door {
     fn gossip(&self, _from: SocketAddr, _packet: Bytes) {}
 }
 
-/// What the door for peers asks of replicas; these nodes have no other room.
+/// Dispatches the control requests that concern replicas. The test nodes serve no others.
 async fn answer(replicas: &ReplicaManager, from: NodeId, request: Request) -> Result<Response, v1::Error> {
     let done = Response::Done(wire::Done {});
     Ok(match request {
@@ -103,20 +103,20 @@ async fn answer(replicas: &ReplicaManager, from: NodeId, request: Request) -> Re
             done
         }
         Request::ReadIndex(_) => Response::ReadIndex(wire::ReadIndexAnswer { index: replicas.read_index().await? }),
-        Request::Transfer(ask) => {
-            let caller = Caller::from_wire(ask.caller);
-            let epoch = replicas.transfer_here(&caller, RaftGroup(ask.group), NodeId(ask.to)).await?;
+        Request::Transfer(transfer) => {
+            let caller = Caller::from_wire(transfer.caller);
+            let epoch = replicas.transfer_here(&caller, RaftGroup(transfer.group), NodeId(transfer.to)).await?;
             Response::Transfer(wire::TransferAnswer { epoch: epoch.0 })
         }
         Request::Leaving(_) => {
             replicas.leaving(from);
             done
         }
-        _ => panic!("no node asks that here"),
+        _ => panic!("unexpected control request"),
     })
 }
 
-/// What outlives a node's process.
+/// The parts of a node that outlive its process.
 struct Machine {
     disk: MemoryDisk,
     name: String,
@@ -126,7 +126,7 @@ struct Machine {
 struct Node {
     runtime: Option<Runtime>,
     id: NodeId,
-    door: Door,
+    door/*=>handler*/: Door,
     replicas: ReplicaManager,
     registry: RegistryHandle,
     storage: Storage,
@@ -140,7 +140,7 @@ struct Cluster {
     config: RaftConfig,
 }
 
-/// An address that is free, of a port that the kernel gives to nobody by itself: so it stays free until it is used.
+/// Returns a free address below the ephemeral port range, so that it stays free until it is used.
 fn free_address() -> SocketAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
@@ -257,9 +257,9 @@ impl Cluster {
                 tasks,
             );
             replicas.serve(shards).await.unwrap();
-            let door = Door(Arc::new(parking_lot::Mutex::new(Some(replicas.clone()))));
-            links.serve(Arc::new(door.clone()));
-            Node { runtime: None, id: identity.node, door, replicas, registry, storage }
+            let handler = Door(Arc::new(parking_lot::Mutex::new(Some(replicas.clone()))));
+            links.serve(Arc::new(handler.clone()));
+            Node { runtime: None, id: identity.node, door: handler, replicas, registry, storage }
         });
         self.nodes[which] = Some(Node { runtime: Some(runtime), ..node });
     }
@@ -268,12 +268,12 @@ impl Cluster {
         self.nodes[which].as_ref().expect("the node runs")
     }
 
-    /// Which node has this id.
+    /// Returns the index of the node with this ID.
     fn which(&self, id: NodeId) -> usize {
         (0..self.nodes.len()).find(|which| self.nodes[*which].as_ref().is_some_and(|node| node.id == id)).unwrap()
     }
 
-    /// kill -9 and a power cut in one.
+    /// Simulates `kill -9` and a power loss together.
     fn kill(&mut self, which: usize) {
         let mut node = self.nodes[which].take().expect("the node runs");
         let runtime = node.runtime.take().unwrap();
@@ -281,7 +281,7 @@ impl Cluster {
         drop(node);
         runtime.shutdown_timeout(Duration::from_secs(5));
         self.machines[which].disk.crash(Crash::LoseAll);
-        // Handles that know each other outlive the runtime, and their sockets with them: it comes back elsewhere.
+        // Reference cycles keep the old sockets open after the runtime ends, so the node restarts at a new address.
         self.machines[which].address = free_address();
     }
 }
@@ -328,24 +328,24 @@ fn block<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-/// Asks again and again, until it is so.
-fn eventually(what: &str, mut so: impl FnMut() -> bool) {
+/// Polls until `condition` holds.
+fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !so() {
-        assert!(start.elapsed() < TIMEOUT, "never came: {what}");
+    while !condition() {
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for: {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 impl Node {
-    /// Waits until the view says so.
-    fn until(&self, what: &str, mut so: impl FnMut(&ClusterView) -> bool) -> Arc<ClusterView> {
+    /// Waits until the view satisfies `condition`.
+    fn until(&self, description: &str, mut condition: impl FnMut(&ClusterView) -> bool) -> Arc<ClusterView> {
         block(async {
             let mut view = self.registry.view();
-            let found = tokio::time::timeout(TIMEOUT, view.wait_for(|view| so(view))).await;
+            let found = tokio::time::timeout(TIMEOUT, view.wait_for(|view| condition(view))).await;
             match found {
                 Ok(found) => found.unwrap().clone(),
-                Err(_) => panic!("never came: {what}; the view is {:?}", self.registry.view().borrow()),
+                Err(_) => panic!("timed out waiting for: {description}; the view is {:?}", self.registry.view().borrow()),
             }
         })
     }
@@ -361,7 +361,7 @@ impl Node {
         loop {
             match block(self.registry.propose(&Caller::anonymous(), command.clone(), TIMEOUT)) {
                 Ok(_) => return,
-                // The first try may have been taken by a leader that died then.
+                // A leader may have committed an earlier attempt and then died.
                 Err(refused) if refused.code() == ErrorCode::TopicExists => return,
                 Err(refused) if refused.code() == ErrorCode::OutcomeUnknown && start.elapsed() < TIMEOUT => {}
                 Err(refused) => panic!("{refused:?}"),
@@ -374,11 +374,11 @@ impl Node {
     }
 }
 
-fn founded(count: u32) -> Cluster {
+fn founded/*=>bootstrapped*/(count: u32) -> Cluster {
     found(Cluster::new(count))
 }
 
-fn found(mut cluster: Cluster) -> Cluster {
+fn found/*=>bootstrap_cluster*/(mut cluster: Cluster) -> Cluster {
     let count = cluster.config.bootstrap_expect;
     for _ in 0..count {
         cluster.add();
@@ -388,18 +388,18 @@ fn found(mut cluster: Cluster) -> Cluster {
         let node = cluster.node(which);
         block(async { tokio::time::timeout(TIMEOUT, node.registry.ready()).await }).expect("the node is ready");
         node.all_owned();
-        // A leader needs only a majority: its first word to this node may be yet to come.
+        // A leader needs only a majority, so it may not have contacted this node yet.
         let follows = |id| {
             node.replicas.group(id).is_some_and(|group| group.votes() && group.leadership().borrow().leader.is_some())
         };
         let groups = || (0..4).map(|shard| RaftGroup::of(ShardId(shard))).chain([RaftGroup::REGISTRY]);
-        eventually("each replica of a founder knows its leader", || groups().all(follows));
+        eventually("each replica of an initial node knows its leader", || groups().all(follows));
     }
     cluster
 }
 
 #[test]
-fn one_node_founds_itself_and_comes_back_after_a_power_cut() {
+fn single_node_bootstraps_and_survives_power_loss() {
     let mut cluster = founded(1);
     let before = cluster.node(0).all_owned();
     assert_eq!(before.registry.replication(), 1);
@@ -420,7 +420,7 @@ fn one_node_founds_itself_and_comes_back_after_a_power_cut() {
 }
 
 #[test]
-fn three_nodes_found_a_cluster_and_replace_a_dead_leader_before_rafts_own_timeout() {
+fn dead_leader_is_replaced_before_election_timeout() {
     let mut cluster = Cluster::new(3);
     cluster.config.shard_election = TIMEOUT;
     let mut cluster = found(cluster);
@@ -469,14 +469,14 @@ fn a_fourth_node_joins_and_follows_and_a_drained_one_leads_nothing() {
     block(async { tokio::time::timeout(TIMEOUT, cluster.node(fourth).registry.ready()).await }).expect("it joins");
     cluster.node(0).create_topic("followed");
     let view = cluster.node(fourth).has_topic("followed");
-    assert_eq!(view.registry.registry_seats().count(), 3, "the fourth holds no seat");
+    assert_eq!(view.registry.registry_seats().count(), 3, "the fourth node is not a voter");
     assert!(cluster.node(fourth).replicas.group(RaftGroup::REGISTRY).is_none());
     let moved = |view: &ClusterView| {
         let rows = || view.registry.shards();
         rows().all(|row| row.target.is_empty()) && rows().any(|row| row.replicas.iter().any(|r| r.node == view.me.0))
     };
     cluster.node(fourth).until("replicas on the new node", moved);
-    // A hand-over to the node that is under way when it is drained would end after that.
+    // A transfer to the node that is in flight during the drain would complete after it.
     let is_balanced = |view: &ClusterView| {
         let owner = |shard| view.owners.get(&ShardId(shard)).map(|owner| owner.node.0);
         view.registry.shards().all(|row| owner(row.shard) == Some(row.preferred))
@@ -496,12 +496,12 @@ fn a_fourth_node_joins_and_follows_and_a_drained_one_leads_nothing() {
 }
 
 #[test]
-fn a_voter_that_was_away_while_the_log_was_purged_gets_a_snapshot() {
+fn voter_that_missed_purged_entries_gets_snapshot() {
     catches_up_by_a_snapshot(founded(3));
 }
 
 #[test]
-fn a_log_is_purged_by_its_bytes_also_while_a_voter_is_away() {
+fn purges_log_by_bytes_while_voter_is_down() {
     let mut cluster = Cluster::new(3);
     (cluster.config.entries_kept, cluster.config.bytes_kept) = (1_000, ByteSize::b(100));
     catches_up_by_a_snapshot(found(cluster));
@@ -543,22 +543,24 @@ fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
     let node = cluster.node(0);
     let group = node.replicas.group(RaftGroup::of(ShardId(0))).unwrap();
     let (other, other_node) = group.voters().into_iter().find(|(_, on)| *on != node.id).unwrap();
-    let ask = |request| {
-        let (group, to, request) = (group.id().0, group.replica().0, Some(request));
+    let send = |request| {
+        let to = group.replica().0;
+        let group = group.id().0;
+        let request = Some(request);
         let request = wire::RaftRequest { group, from: other, to, request, acked: None };
         let answer = block(node.replicas.request(other_node, request.encode_to_vec().into())).unwrap().concat();
         wire::RaftResponse::decode(answer.as_slice()).unwrap().response.unwrap()
     };
     let grants_under = |leader, term| {
         let vote = Some(wire::Vote { term, voted_for: Some(leader), committed: true });
-        ask(wire::raft_request::Request::Append(wire::AppendRequest { vote, ..wire::AppendRequest::default() }));
+        send(wire::raft_request::Request::Append(wire::AppendRequest { vote, ..wire::AppendRequest::default() }));
         let named = (leader == other).then_some(other_node);
         let mut leadership = group.leadership();
-        let heard = leadership.wait_for(|now| (now.epoch.0, now.leader) == (term, named));
-        block(async { tokio::time::timeout(TIMEOUT, heard).await.map(drop) }).expect("it follows");
+        let following = leadership.wait_for(|now| (now.epoch.0, now.leader) == (term, named));
+        block(async { tokio::time::timeout(TIMEOUT, following).await.map(drop) }).expect("it follows");
         let vote = Some(wire::Vote { term: term + 1, voted_for: Some(other), committed: false });
         let last_log_id = Some(wire::LogId { term, index: 1_000 });
-        match ask(wire::raft_request::Request::Vote(wire::VoteRequest {
+        match send(wire::raft_request::Request::Vote(wire::VoteRequest {
             vote,
             last_log_id,
             leadership_transfer: false,
@@ -580,7 +582,7 @@ fn a_snapshot_that_raft_refuses_leaves_the_state_as_it_was() {
     let mut state = State::clone(&node.registry.state());
     state.note(at);
     let snapshot = wire::SnapshotRequest {
-        // From a leader of long ago.
+        // From a stale leader.
         vote: Some(wire::Vote { term: 0, voted_for: Some(7), committed: true }),
         meta: Some(wire::SnapshotMeta {
             last_log_id: Some(wire::LogId { term: at.term, index: at.index }),

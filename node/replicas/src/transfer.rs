@@ -13,8 +13,8 @@ use weft_raft::RaftReplica;
 
 use super::Context;
 
-/// Between two successors that are asked to take over.
-const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(50);
+/// The pause between two transfer attempts.
+const ASK_AGAIN_PAUSE/*=>RETRY_PAUSE*/: Duration = Duration::from_millis(50);
 
 /// How long a new leader may take to announce itself.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,13 +51,14 @@ fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Vot
         .collect()
 }
 
-/// Hands groups to the nodes that should lead them, a few at a time.
+/// Transfers groups to their preferred leaders, a few at a time, or away from this node if it is drained or its disk is
+/// full.
 pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView, successions: &mut Successions) {
     let now = Instant::now().into_std();
     successions.begin(now);
     let full = context.storage.full();
     let drains = state.drains(context.me);
-    let gives_up = full || drains;
+    let must_step_down = full || drains;
     let why = match (full, drains) {
         (true, _) => "this node's disk is full",
         (_, true) => "this node is drained",
@@ -67,13 +68,13 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
         let id = group.id();
         let row = id.shard().and_then(|shard| state.shard(shard)).filter(|row| row.target.is_empty());
         let preferred = row.map(|row| NodeId(row.preferred));
-        if !successions.may(id) || preferred == Some(context.me) && !gives_up {
+        if !successions.may(id) || preferred == Some(context.me) && !must_step_down {
             continue;
         }
-        let Some(successor) = successor(preferred, gives_up, &others(context, view, &group)) else { continue };
+        let Some(successor) = successor(preferred, must_step_down, &others(context, view, &group)) else { continue };
         successions.handed(now, id);
         context.decisions.of_group(id, format!("transfers leadership to {}: {why}", view.name_of(successor)));
-        context.tasks.spawn("hand-over", async move {
+        context.tasks.spawn("leadership transfer", async move {
             if let Err(error) = group.transfer(successor).await {
                 tracing::info!(group = %id, to = %successor, %error, "leadership transfer failed");
             }
@@ -81,16 +82,16 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
     }
 }
 
-/// For a planned stop: gives a leadership to a peer that is up and has the log. One that did not take it is asked again after the
-/// others, and after a pause. `why` is for people.
-pub(super) async fn hand_over(context: &Arc<Context>, group: RaftReplica, deadline: Instant, why: &str) {
-    let mut asked: BTreeMap<NodeId, u32> = BTreeMap::new();
+/// Transfers a group's leadership to a live, caught-up peer, retrying until `deadline`. A peer that failed to take over
+/// is tried again only after the others. `why` is recorded in the decision log.
+pub(super) async fn hand_over/*=>transfer_away*/(context: &Arc<Context>, group: RaftReplica, deadline: Instant, why: &str) {
+    let mut attempts: BTreeMap<NodeId, u32> = BTreeMap::new();
     while group.leadership().borrow().leader == Some(context.me) && Instant::now() < deadline {
         let view = context.registry.view().borrow().clone();
         let row = group.id().shard().and_then(|shard| view.registry.shard(shard));
         let preferred = row.map(|row| NodeId(row.preferred));
-        let Some(successor) = next_to_ask(preferred, &others(context, &view, &group), &asked) else { return };
-        *asked.entry(successor).or_default() += 1;
+        let Some(successor) = next_to_ask(preferred, &others(context, &view, &group), &attempts) else { return };
+        *attempts.entry(successor).or_default() += 1;
         context.decisions.of_group(group.id(), format!("transfers leadership to {}: {why}", view.name_of(successor)));
         let transfer = async {
             let _turn = context.transfers.acquire().await;

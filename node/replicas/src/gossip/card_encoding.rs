@@ -1,6 +1,6 @@
 //! The two encodings of gossip cards. Release 1 (link protocol 1) has no `replicas_fenced`; release 2 put it before `leaving`.
 //!
-//! Both are positional and carry no version, so a receiver tells them apart by which one consumes the input exactly.
+//! Both are positional and carry no version, so a receiver picks the one that consumes the input exactly.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -6,16 +6,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use weft_cluster::ids::{Generation, NodeId};
 
-/// Nodes remembered at most.
+/// The maximum number of stored cards.
 const CARDS_MAX: usize = 16_384;
 /// The longest text on a card.
 const TEXT_BYTES_MAX: usize = 256;
-/// Cards in one packet: with the longest texts they stay below what a link carries.
+/// The maximum number of cards per packet, which keeps it within the link's limit even with the longest strings.
 const PACKET_CARDS_MAX: usize = 64;
-/// Entries of a digest.
+/// The maximum number of entries in a digest.
 const DIGEST_MAX: usize = 3_000;
 
-/// What a node says of itself. The encoding is positional: see `card_encoding` before changing a field.
+/// A node's metadata, written only by that node. The encoding is positional: see `card_encoding` before changing a
+/// field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Card {
     pub(super) node: NodeId,
@@ -25,23 +26,23 @@ pub(super) struct Card {
     pub(super) name: String,
     pub(super) client_address: String,
     pub(super) version: String,
-    /// Its disk is under the watermark.
+    /// Whether the node's free disk space is below the watermark.
     pub(super) disk_full: bool,
-    /// Replicas on it that are out of use.
+    /// The number of fenced replicas on the node.
     pub(super) replicas_fenced: u32,
-    /// It leaves in order.
+    /// Whether the node is shutting down gracefully.
     pub(super) leaving: bool,
 }
 
-/// How new a card is.
-pub(super) type Age = (Generation, u32);
+/// A card's generation and revision. Higher is newer.
+pub(super) type Age/*=>CardVersion*/ = (Generation, u32);
 
 impl Card {
-    fn age(&self) -> Age {
+    fn age/*=>card_version*/(&self) -> Age {
         (self.generation, self.revision)
     }
 
-    fn is_sane(&self) -> bool {
+    fn is_sane/*=>is_valid*/(&self) -> bool {
         let texts = [&self.name, &self.client_address, &self.version];
         self.node != NodeId(0) && texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
     }
@@ -55,7 +56,7 @@ pub(super) struct Cards {
 }
 
 impl Cards {
-    /// Grows with each card kept.
+    /// A counter that increases whenever a card is stored.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
@@ -64,10 +65,10 @@ impl Cards {
         self.by_node.get(&node)
     }
 
-    /// Keeps a card if it is newer than the one here; says whether it was.
+    /// Stores a card if it is valid and newer than the stored one. Returns whether it did.
     pub(super) fn insert(&mut self, card: Card) -> bool {
-        let room = self.by_node.len() < CARDS_MAX || self.by_node.contains_key(&card.node);
-        if !room || !card.is_sane() || self.by_node.get(&card.node).is_some_and(|have| have.age() >= card.age()) {
+        let has_capacity = self.by_node.len() < CARDS_MAX || self.by_node.contains_key(&card.node);
+        if !has_capacity || !card.is_sane() || self.by_node.get(&card.node).is_some_and(|have| have.age() >= card.age()) {
             return false;
         }
         self.by_node.insert(card.node, card);
@@ -85,12 +86,12 @@ impl Cards {
         all.chunks(PACKET_CARDS_MAX).map(<[Card]>::to_vec).collect()
     }
 
-    /// What is here, without the texts.
+    /// Lists the version of each stored card.
     pub(super) fn digest(&self) -> Vec<(NodeId, Age)> {
         self.by_node.values().take(DIGEST_MAX).map(|card| (card.node, card.age())).collect()
     }
 
-    /// What whoever sent `digest` lacks, in packets, and whether it has something newer.
+    /// Returns the cards that the sender of `digest` lacks, in packets, and whether the sender has a newer card.
     pub(super) fn compare(&self, digest: &[(NodeId, Age)]) -> (Vec<Vec<Card>>, bool) {
         let theirs: BTreeMap<NodeId, Age> = digest.iter().copied().collect();
         let lacking = |card: &&Card| theirs.get(&card.node).is_none_or(|age| *age < card.age());
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_gives_each_side_what_it_lacks() {
+    fn digest_comparison_finds_missing_cards_on_both_sides() {
         let mut one = Cards::default();
         let mut two = Cards::default();
         for node in 1..=100 {
@@ -148,7 +149,7 @@ mod tests {
         assert_eq!(two.compare(&one.digest()), (vec![vec![card(1, 2, 0)]], false));
     }
 
-    /// Its fields have no names between nodes: to move one changes the format.
+    /// Fields are sent without names, so reordering them changes the format.
     #[test]
     fn cards_do_not_change() {
         let card = Card { disk_full: true, replicas_fenced: 2, ..card(300, 2, 5) };

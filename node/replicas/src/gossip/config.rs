@@ -12,7 +12,7 @@ pub struct GossipConfig {
     /// How often a member is probed.
     #[serde(with = "humantime_serde")]
     pub probe_period: Duration,
-    /// How long a probe may take before others are asked to probe too.
+    /// How long a probe may take before other members are requested to probe indirectly.
     #[serde(with = "humantime_serde")]
     pub probe_timeout: Duration,
     /// How long a suspect member has to refute the suspicion before it is declared down.
@@ -21,7 +21,7 @@ pub struct GossipConfig {
     /// How often updates are gossiped.
     #[serde(with = "humantime_serde")]
     pub gossip_period: Duration,
-    /// How often a member is asked for the others it knows.
+    /// How often a member is queried for the members that it knows.
     #[serde(with = "humantime_serde")]
     pub announce_period: Duration,
     /// How often down members are contacted, so that the cluster recovers after a network partition.

@@ -29,14 +29,14 @@ pub use config::GossipConfig;
 use random::Random;
 use swim::{Input, Swim};
 
-/// Packets that wait for SWIM's task; more are dropped, which SWIM bears.
+/// The capacity of the SWIM task's queue. Further packets are dropped, which SWIM tolerates.
 const QUEUE_MAX: usize = 1_024;
-/// What `leave` leaves the links to send its packets.
+/// How long `leave` waits for the links to send its packets.
 const LEAVE_LINGER: Duration = Duration::from_millis(50);
 /// How long `leave` waits for SWIM's task.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// All members that gossip knows, this node too. States are SWIM's: Alive, Down or Left.
+/// All members known to gossip, including this node. Each is `Alive`, `Down` or `Left`.
 pub type GossipMembers = Arc<BTreeMap<NodeId, Member>>;
 
 /// The gossip of this node. Cheap to clone.
@@ -47,7 +47,6 @@ pub struct Gossip {
     metrics: Metrics,
 }
 
-/// What gossip counts.
 #[derive(Clone, Default)]
 struct Metrics {
     members_alive: Gauge,
@@ -83,7 +82,7 @@ impl Gossip {
     }
 
     /// Gossips this node's number of fenced replicas whenever it changes.
-    pub fn tell_fenced(&self, mut fenced: watch::Receiver<u32>, tasks: &Tasks) {
+    pub fn tell_fenced/*=>gossip_fenced_count*/(&self, mut fenced: watch::Receiver<u32>, tasks: &Tasks) {
         let inputs = self.inputs.clone();
         fenced.mark_changed();
         tasks.spawn("gossip fenced", async move {
@@ -96,14 +95,14 @@ impl Gossip {
         });
     }
 
-    /// Hands over a packet from a link. Never blocks; dropped if the queue is full.
+    /// Queues a packet from a link. Never blocks: the packet is dropped if the queue is full.
     pub fn receive(&self, from: SocketAddr, packet: Bytes) {
         if self.inputs.try_send(Input::Packet(from, packet)).is_err() {
             self.metrics.packets_dropped.inc();
         }
     }
 
-    /// The members, published on change.
+    /// Watches the members.
     pub fn members(&self) -> watch::Receiver<GossipMembers> {
         self.members.clone()
     }

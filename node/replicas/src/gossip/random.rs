@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use rand::TryRng;
 use weft_cluster::rng::SeededRng;
 
-/// For whom to ping and to tell.
+/// The source of SWIM's random choice of members to probe and to gossip to.
 pub(super) struct Random(pub(super) SeededRng);
 
 impl TryRng for Random {

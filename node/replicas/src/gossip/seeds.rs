@@ -16,14 +16,14 @@ use super::{GossipConfig, GossipMembers};
 
 /// How long a name may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A seed that does not resolve, or not answer, is no news for this long: the others are starting, too, and names in DNS may come
-/// after the nodes, as those of pods do.
-const NORMAL_FOR: Duration = Duration::from_secs(10);
-/// Addresses of one name that are tried.
+/// A seed that does not resolve or respond is logged only after this long, because the other nodes may be starting too,
+/// and DNS names such as those of pods may appear after their nodes.
+const NORMAL_FOR/*=>WARN_AFTER*/: Duration = Duration::from_secs(10);
+/// The maximum number of addresses tried per name.
 pub(crate) const ADDRESSES_MAX: usize = 16;
 
-/// Looks for seeds for as long as the node runs: often while it is alone, seldom afterwards, so that two
-/// halves that were started apart find each other.
+/// Contacts the seeds for as long as the node runs: often while it is alone, and rarely afterwards, so that two parts
+/// of a cluster that started separately still merge.
 pub(super) async fn run(
     host: Arc<dyn Host>,
     links: Links,
@@ -46,7 +46,7 @@ pub(super) async fn run(
             async move { (at, links.dial(at).await) }
         });
         let dialled = futures::future::join_all(dials).await;
-        // Why one refuses, the links log.
+        // The links log rejections themselves.
         let unanswered = dialled.iter().filter(|(_, peer)| matches!(peer, Err(LinkError::NotSent(_))));
         for seed in silent.news(unanswered.map(|(at, _)| *at)) {
             tracing::warn!(
@@ -87,26 +87,26 @@ async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<Str
     found
 }
 
-/// Since when each of these seeds fails, until that is said.
-struct Failing<S>(BTreeMap<S, Option<Instant>>);
+/// For each failing seed, when it started failing, or `None` once that has been logged.
+struct Failing/*=>FailingSeeds*/<S>(BTreeMap<S, Option<Instant>>);
 
 impl<S: Clone + Ord> Failing<S> {
     fn new() -> Failing<S> {
         Failing(BTreeMap::new())
     }
 
-    /// Takes all that fail now; returns those of which it is time to say so.
-    fn news(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
+    /// Replaces the set of failing seeds, and returns those that are due to be logged.
+    fn news/*=>update*/(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
         let before = std::mem::take(&mut self.0);
-        let mut news = Vec::new();
+        let mut due = Vec::new();
         for seed in failing {
             let mut since = before.get(&seed).copied().unwrap_or_else(|| Some(Instant::now()));
             if since.take_if(|since| since.elapsed() >= NORMAL_FOR).is_some() {
-                news.push(seed.clone());
+                due.push(seed.clone());
             }
             self.0.insert(seed, since);
         }
-        news
+        due
     }
 }
 

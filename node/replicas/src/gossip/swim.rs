@@ -33,15 +33,15 @@ const KIND_DIGEST_BACK: u8 = 3;
 /// Packets taken from the queue before timers get their turn.
 const PACKETS_PER_TURN: usize = 64;
 
-/// What the task is told.
+/// An input to the SWIM task.
 pub(super) enum Input {
     /// A packet from the node at an address.
     Packet(SocketAddr, Bytes),
-    /// Where seeds have answered.
+    /// The addresses of seeds that responded.
     Seeds(Vec<SocketAddr>),
-    /// How many replicas on this node are out of use now.
+    /// The current number of fenced replicas on this node.
     Fenced(u32),
-    /// Leave in order; answered when that is sent.
+    /// Announces a graceful shutdown. The sender is notified once the packets are passed to the links.
     Leave(oneshot::Sender<()>),
 }
 
@@ -54,9 +54,9 @@ impl Invalidates for Key {
     }
 }
 
-/// Takes cards that travel with SWIM's packets.
+/// Stores the cards that arrive as SWIM broadcasts.
 #[derive(Clone)]
-struct Shelf {
+struct Shelf/*=>CardStore*/ {
     cards: Arc<Mutex<Cards>>,
     links: Links,
 }
@@ -95,16 +95,16 @@ pub(super) struct Swim {
     members: watch::Sender<GossipMembers>,
     foca: Foca<Identity, PostcardCodec, Random, Shelf>,
     runtime: AccumulatingRuntime<Identity>,
-    shelf: Shelf,
+    shelf/*=>store*/: Shelf,
     card: Card,
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     timers_set: u64,
-    /// Whose turn it is to compare cards.
+    /// The round-robin index of the last member that was sent a digest.
     turn: usize,
     left: bool,
     /// Members may have changed since they were published.
     dirty: bool,
-    /// The changes to the cards that are published.
+    /// The value of `Cards::changes` when the members were last published.
     changes: u64,
 }
 
@@ -166,21 +166,21 @@ impl Swim {
         mut inputs: mpsc::Receiver<Input>,
         mut full: watch::Receiver<bool>,
     ) {
-        // What it says now counts too.
+        // Apply the initial value too.
         full.mark_changed();
         let mut storage_open = true;
         let mut digests = interval(config.digest_period);
         let mut lacks = interval(config.seed_retry);
         let mut batch = Vec::with_capacity(PACKETS_PER_TURN);
         loop {
-            // Without a timer nobody is known: only an input changes that.
+            // There are no timers while no member is known, and only an input changes that.
             let due = self.timers.keys().next().map(|(due, _)| *due);
             tokio::select! {
                 biased;
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.on_timers(),
                 count = inputs.recv_many(&mut batch, PACKETS_PER_TURN) => {
                     if count == 0 {
-                        // The handles are gone: the node stops, and this task is ended from outside.
+                        // All handles were dropped, so the node is stopping and will cancel this task.
                         std::future::pending::<()>().await;
                     }
                     batch.drain(..).for_each(|input| self.on_input(input));
@@ -201,7 +201,7 @@ impl Swim {
 
     fn on_input(&mut self, input: Input) {
         match input {
-            // Whoever has left must not be talked into coming back.
+            // Ignore all input after leaving, so that SWIM cannot make this node rejoin.
             _ if self.left => {}
             Input::Packet(from, packet) => self.on_packet(from, packet),
             Input::Seeds(addresses) => self.announce(&addresses),
@@ -225,7 +225,7 @@ impl Swim {
                 continue;
             }
             if let Err(error) = self.foca.handle_timer(timer, &mut self.runtime) {
-                tracing::debug!(%error, "a timer of SWIM");
+                tracing::debug!(%error, "cannot handle a SWIM timer");
             }
         }
     }
@@ -236,7 +236,7 @@ impl Swim {
             KIND_SWIM => match self.foca.handle_data(body, &mut self.runtime) {
                 Ok(()) => true,
                 Err(error) => {
-                    tracing::debug!(%from, %error, "a packet of SWIM");
+                    tracing::debug!(%from, %error, "cannot handle a SWIM packet");
                     false
                 }
             },
@@ -270,13 +270,13 @@ impl Swim {
         true
     }
 
-    /// Keeps a card if it is new, and passes it on.
+    /// Stores a card if it is new, and broadcasts it.
     fn spread(&mut self, card: &Card) {
         let data = postcard::to_stdvec(card).expect("a card of texts and numbers encodes");
         if data.len() <= PACKET_BYTES_MAX
             && let Err(error) = self.foca.add_broadcast(&data)
         {
-            tracing::debug!(%error, "a card");
+            tracing::debug!(%error, "cannot broadcast a card");
         }
     }
 
@@ -285,7 +285,7 @@ impl Swim {
         let up: BTreeSet<SocketAddr> = self.foca.iter_members().map(|member| member.id().address).collect();
         for address in addresses.iter().filter(|at| **at != self.me.peer_address && !up.contains(*at)) {
             if let Err(error) = self.foca.announce(Identity::seed(*address), &mut self.runtime) {
-                tracing::debug!(%address, %error, "announce to a seed");
+                tracing::debug!(%address, %error, "cannot announce to a seed");
             }
         }
     }
@@ -296,7 +296,7 @@ impl Swim {
         }
     }
 
-    /// Changes this node's card and tells everybody who is up.
+    /// Changes this node's card and sends it to all live members.
     fn revise(&mut self, change: impl FnOnce(&mut Card)) {
         self.dirty = true;
         change(&mut self.card);
@@ -312,7 +312,7 @@ impl Swim {
     fn leave(&mut self) {
         self.revise(|card| card.leaving = true);
         if let Err(error) = self.foca.leave_cluster(&mut self.runtime) {
-            tracing::debug!(%error, "leave the cluster");
+            tracing::debug!(%error, "cannot announce that this node is leaving");
         }
         self.left = true;
         self.settle();
@@ -322,7 +322,7 @@ impl Swim {
         self.foca.iter_members().map(|member| member.id().address).collect()
     }
 
-    /// Compares cards with one member, each in its turn.
+    /// Sends a digest to the next member, round robin.
     fn send_digest(&mut self) {
         let addresses = self.up_addresses();
         if addresses.is_empty() || self.left {
@@ -333,8 +333,8 @@ impl Swim {
         self.send(addresses[self.turn], KIND_DIGEST, &digest);
     }
 
-    /// Asks members whose card is missing or of an older start.
-    fn ask_for_cards(&mut self) {
+    /// Sends a digest to the members whose card is missing or belongs to an earlier start.
+    fn ask_for_cards/*=>request_missing_cards*/(&mut self) {
         if self.left {
             return;
         }
@@ -367,8 +367,8 @@ impl Swim {
         self.links.gossip(to, packet.into());
     }
 
-    /// Does what SWIM wants done, and publishes.
-    fn settle(&mut self) {
+    /// Sends SWIM's packets, schedules its timers, handles its notifications, and publishes the members.
+    fn settle/*=>flush*/(&mut self) {
         while let Some((to, data)) = self.runtime.to_send() {
             let mut packet = BytesMut::with_capacity(data.len() + 1);
             packet.put_u8(KIND_SWIM);
@@ -378,7 +378,8 @@ impl Swim {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             self.timers_set += 1;
             let due = Instant::now() + after;
-            // The answer to a probe is waited for exactly; what takes longer ends with other timers of this node, a little early.
+            // Short timers, such as probe timeouts, are exact. Longer ones fire slightly early, aligned with the node's
+            // other timers.
             let due = if after < 2 * SHARED_EVERY { due } else { shared(due, SHARED_EVERY) };
             self.timers.insert((due, self.timers_set), timer);
         }
@@ -398,7 +399,7 @@ impl Swim {
             OwnedNotification::MemberUp(member) => {
                 tracing::info!(node = %member.node, address = %member.address, "member up");
                 self.links.learn(member.node, member.address);
-                // Broadcasts are bounded: whoever comes up late would miss what was said before.
+                // Broadcasts stop after a few rounds, so a late member would miss earlier cards.
                 let packets = self.shelf.cards().packets();
                 for cards in packets {
                     self.send_cards(&[member.address], &cards);
@@ -407,7 +408,8 @@ impl Swim {
             OwnedNotification::MemberDown(member) => {
                 tracing::info!(node = %member.node, address = %member.address, "member down");
                 self.metrics.downs.inc();
-                // If its link is silent, too, it is dead: no closed tripwire tells of a host that lost its power.
+                // A host that lost power closes no TCP liveness connection. If the probe also gets no response, the
+                // peer is dead.
                 self.links.probe(member.node);
             }
             OwnedNotification::Rename(_, member) => self.links.learn(member.node, member.address),
@@ -443,7 +445,7 @@ impl Swim {
         });
     }
 
-    /// SWIM has forgotten some that were down for long: links and cards do too.
+    /// Drops the cards and links of members that SWIM has forgotten after they were down for long.
     fn forget_gone(&mut self, standings: &BTreeMap<NodeId, Standing>) {
         let before = self.members.borrow().clone();
         for gone in before.keys().filter(|node| **node != self.me.id && !standings.contains_key(node)) {
@@ -453,7 +455,7 @@ impl Swim {
         }
     }
 
-    /// `None` while nobody has said more of it than its identity.
+    /// Returns `None` until the member's card has arrived.
     fn member(&self, standing: &Standing) -> Option<Member> {
         let identity = &standing.identity;
         let card = self.shelf.cards().get(identity.node)?.clone();
@@ -463,7 +465,7 @@ impl Swim {
             true => MemberState::Alive,
             false => MemberState::Down,
         };
-        // What is said of an earlier start is over.
+        // The status in a card from an earlier start is obsolete.
         let present = card.generation == identity.generation;
         Some(Member {
             id: identity.node,

@@ -14,7 +14,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Door(Gossip);
+struct Door/*=>GossipHandler*/(Gossip);
 
 impl Inbound for Door {
     fn request(&self, _from: NodeId, _lane: Lane, _body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
@@ -76,10 +76,10 @@ impl Node {
         self.links.me().peer_address
     }
 
-    async fn sees(&self, what: &str, good: impl FnMut(&GossipMembers) -> bool) {
+    async fn sees(&self, expected: &str, good: impl FnMut(&GossipMembers) -> bool) {
         let mut members = self.gossip.members();
         let seen = tokio::time::timeout(TIMEOUT, members.wait_for(good)).await.map(drop);
-        seen.unwrap_or_else(|_| panic!("{what}: {:#?}", members.borrow()));
+        seen.unwrap_or_else(|_| panic!("{expected}: {:#?}", members.borrow()));
     }
 }
 
@@ -108,7 +108,7 @@ async fn nodes_find_each_other_lose_one_and_get_it_back() {
     assert_eq!((third.name.as_str(), third.zone.as_str(), third.client_address.as_str()), ("n3", "z3", "client:3"));
     assert_eq!(third.peer_address, three.at().to_string());
 
-    // Killed: its endpoint closes without a word of leaving.
+    // Simulate a crash: the endpoint closes without a leave announcement.
     let at = three.at();
     three.links.close().await;
     three.tasks.stop(Duration::from_secs(1)).await;
@@ -116,7 +116,7 @@ async fn nodes_find_each_other_lose_one_and_get_it_back() {
     one.sees("one sees it down", |members| states(members) == [Alive, Alive, Down]).await;
     two.sees("two sees it down", |members| states(members) == [Alive, Alive, Down]).await;
 
-    // QUIC gives its socket up a little later, and another test may have got the port meanwhile.
+    // QUIC releases its socket with a delay, and another test may have taken the port meanwhile.
     let is_free = || std::net::UdpSocket::bind(at).is_ok() && std::net::TcpListener::bind(at).is_ok();
     let freed = async {
         while !is_free() {
@@ -155,8 +155,8 @@ async fn a_full_disk_is_known_to_all() {
         one.sees("both are there", |members| members.len() == 2).await;
         two.full.send_replace(full);
         for node in [&one, &two] {
-            let told = |members: &GossipMembers| members.get(&NodeId(2)).is_some_and(|member| member.disk_full == full);
-            node.sees("the disk of the second", told).await;
+            let is_known = |members: &GossipMembers| members.get(&NodeId(2)).is_some_and(|member| member.disk_full == full);
+            node.sees("the disk of the second", is_known).await;
             assert!(!node.gossip.members().borrow()[&NodeId(1)].disk_full);
         }
     }

@@ -1,17 +1,17 @@
-//! Replicas that failed, or have forgotten, come back under new ids and are filled by the others.
+//! Replicas that are corrupt or have lost entries are rebuilt under new IDs.
 
 use weft_host::blocking::may_block;
 use weft_host::{Disk, Open};
 
 use super::*;
 
-/// Waits until a node's replica of a group is a newer one than `old`, nothing is fenced there, and it is a voter.
+/// Waits until a node's replica of a group is newer than `old` and is a voter, and the node has no fenced replicas.
 fn healed(cluster: &Cluster, which: usize, id: RaftGroup, old: u64) {
     let node = cluster.node(which);
     let start = Instant::now();
     loop {
         let group = node.replicas.group(id).filter(|group| group.replica().0 > old && group.votes());
-        // In the middle of the change the failed one still counts.
+        // During the membership change, the failed replica is still a voter.
         let group = group.filter(|group| group.settled() && !group.voters().contains_key(&old));
         if group.is_some() && node.replicas.context.groups.all_fenced().is_empty() {
             return;
@@ -27,15 +27,15 @@ fn healed(cluster: &Cluster, which: usize, id: RaftGroup, old: u64) {
 }
 
 #[test]
-fn a_rotten_journal_costs_a_replica_its_id_and_nothing_else() {
+fn corrupt_journal_rebuilds_replica_under_new_id() {
     let mut cluster = founded(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
-    let rots = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
-    cluster.node(rots).create_topic("a-topic-to-find");
+    let corrupted = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
+    cluster.node(corrupted).create_topic("a-topic-to-find");
     (0..3).for_each(|which| drop(cluster.node(which).has_topic("a-topic-to-find")));
-    let old = cluster.node(rots).storage.log(RaftGroup::REGISTRY).unwrap().replica();
-    cluster.kill(rots);
-    let disk = &cluster.machines[rots].disk;
+    let old = cluster.node(corrupted).storage.log(RaftGroup::REGISTRY).unwrap().replica();
+    cluster.kill(corrupted);
+    let disk = &cluster.machines[corrupted].disk;
     let (path, at) = disk
         .files()
         .into_iter()
@@ -47,57 +47,57 @@ fn a_rotten_journal_costs_a_replica_its_id_and_nothing_else() {
         })
         .expect("the creation is in the journal");
     disk.flip(&path, at, 0);
-    cluster.start(rots);
-    healed(&cluster, rots, RaftGroup::REGISTRY, old);
-    let seats: Vec<_> = cluster.node(rots).registry.state().registry_seats().collect();
-    assert_eq!(seats.len(), 3, "{seats:?}");
-    // It votes again: with it and one other, the registry goes on.
-    let other = (0..3).find(|which| *which != rots && cluster.node(*which).id == leader).unwrap();
+    cluster.start(corrupted);
+    healed(&cluster, corrupted, RaftGroup::REGISTRY, old);
+    let voters: Vec<_> = cluster.node(corrupted).registry.state().registry_seats().collect();
+    assert_eq!(voters.len(), 3, "{voters:?}");
+    // The rebuilt replica votes: with one other voter, it keeps the registry available.
+    let other = (0..3).find(|which| *which != corrupted && cluster.node(*which).id == leader).unwrap();
     cluster.kill(other);
-    cluster.node(rots).create_topic("after");
+    cluster.node(corrupted).create_topic("after");
 }
 
-/// Nothing of its groups is left, their votes neither: they come back under other ids.
+/// The node has lost its groups and their votes, so they must be rebuilt under new IDs.
 #[test]
 fn a_node_that_lost_its_journal_does_not_take_its_old_ids() {
     let mut cluster = founded(3);
     let view = cluster.node(0).all_owned();
     let leader = view.registry_leader.unwrap();
-    let rots = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
+    let corrupted = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
     let shard = RaftGroup::of(*view.owners.keys().next().expect("shards are owned"));
-    let old = [RaftGroup::REGISTRY, shard].map(|id| (id, cluster.node(rots).storage.log(id).unwrap().replica()));
-    cluster.kill(rots);
-    let disk = &cluster.machines[rots].disk;
+    let old = [RaftGroup::REGISTRY, shard].map(|id| (id, cluster.node(corrupted).storage.log(id).unwrap().replica()));
+    cluster.kill(corrupted);
+    let disk = &cluster.machines[corrupted].disk;
     for path in disk.files() {
         if path.extension().is_some_and(|extension| extension == "wal") {
-            // A bit of each frame's header.
+            // Flip one bit in each frame's header.
             let frames = disk.bytes(&path).unwrap().len() as u64 / 4096;
             (0..frames).for_each(|frame| disk.flip(&path, frame * 4096 + 20, 3));
         } else if path.components().any(|part| part.as_os_str() == "CURRENT") {
             may_block(|| disk.remove(&path).unwrap());
         }
     }
-    cluster.start(rots);
+    cluster.start(corrupted);
     for (id, old) in old {
-        healed(&cluster, rots, id, old);
+        healed(&cluster, corrupted, id, old);
     }
 }
 
-/// The files of a node as they are now, save those that tell its starts.
+/// Copies a node's files, except for the identity files, which record its starts.
 fn earlier_state(cluster: &Cluster, which: usize) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     let disk = &cluster.machines[which].disk;
-    let tells =
+    let is_identity =
         |path: &std::path::PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("FORMAT"));
     disk.files()
         .into_iter()
-        .filter(|path| !tells(path))
+        .filter(|path| !is_identity(path))
         .filter_map(|path| Some((path.clone(), disk.bytes(&path)?)))
         .collect()
 }
 
-/// The log ends earlier than it should, and nothing on the disk says so: only the leader knows.
+/// The log ends too early, and nothing on the disk reveals it. Only the leader knows.
 #[test]
-fn a_replica_that_has_forgotten_what_it_acked_comes_back_under_a_new_id() {
+fn replica_missing_acked_entries_is_rebuilt_under_new_id() {
     let mut cluster = founded(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let forgets = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
@@ -126,33 +126,34 @@ fn a_replica_that_has_forgotten_what_it_acked_comes_back_under_a_new_id() {
 }
 
 #[test]
-fn a_shards_replica_that_is_fenced_is_filled_again() {
+fn fenced_shard_replica_is_rebuilt() {
     let cluster = founded(3);
     let view = cluster.node(0).all_owned();
     let (shard, owner) = view.owners.iter().next().expect("shards are owned");
-    let rots = (0..3).find(|which| cluster.node(*which).id != owner.node).unwrap();
+    let corrupted = (0..3).find(|which| cluster.node(*which).id != owner.node).unwrap();
     let id = RaftGroup::of(*shard);
-    let node = cluster.node(rots);
+    let node = cluster.node(corrupted);
     let old = node.storage.log(id).unwrap().replica();
     let runtime = node.runtime.as_ref().unwrap();
-    runtime.block_on(node.replicas.context.groups.fence(id, "a test says so".into()));
-    healed(&cluster, rots, id, old);
+    runtime.block_on(node.replicas.context.groups.fence(id, "fenced by the test".into()));
+    healed(&cluster, corrupted, id, old);
     let view =
         node.until("the end of the move", |view| view.registry.shard(*shard).is_some_and(|row| row.target.is_empty()));
     let row = view.registry.shard(*shard).unwrap();
     assert!(row.replicas.len() == 3 && row.replicas.iter().all(|replica| replica.replica_id != old), "{row:?}");
 }
 
-/// A leader whose term is over may be told nothing but that: its successor may have cut what it has acks of.
+/// A leader of an earlier term must only learn that it is stale, because its successor may have truncated entries that
+/// it saw acknowledged.
 #[test]
-fn acks_count_only_towards_a_leader_whose_term_is_not_over() {
+fn acked_index_is_checked_only_for_current_leader() {
     let cluster = founded(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let which = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
     let node = cluster.node(which);
     let group = node.registry.group().unwrap();
     let old = group.replica().0;
-    let ask = |term| {
+    let send_append = |term| {
         let vote = Some(wire::Vote { term, voted_for: Some(77), committed: true });
         let append = wire::AppendRequest { vote, ..wire::AppendRequest::default() };
         let request = Some(wire::raft_request::Request::Append(append));
@@ -160,9 +161,9 @@ fn acks_count_only_towards_a_leader_whose_term_is_not_over() {
         let answer = block(node.replicas.request(NodeId(7), request.encode_to_vec().into())).unwrap().concat();
         wire::RaftResponse::decode(answer.as_slice()).unwrap().response.unwrap()
     };
-    let over = ask(0);
-    assert!(matches!(over, wire::raft_response::Response::Append(_)), "{over:?}");
-    let present = ask(group.leadership().borrow().epoch.0);
+    let stale = send_append(0);
+    assert!(matches!(stale, wire::raft_response::Response::Append(_)), "{stale:?}");
+    let present = send_append(group.leadership().borrow().epoch.0);
     let lacks = "it has acknowledged entries up to";
     assert!(matches!(&present, wire::raft_response::Response::Refused(why) if why.contains(lacks)), "{present:?}");
     healed(&cluster, which, RaftGroup::REGISTRY, old);

@@ -1,4 +1,4 @@
-//! What a new leader reads from its journal while it finds out where its followers' logs end.
+//! Journal reads by a new leader while it finds where its followers' logs end.
 
 use super::*;
 

@@ -1,27 +1,27 @@
-//! The registry's voters follow the nodes.
+//! The registry's voters change as nodes join and leave.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
-/// Waits until a node knows so many voters, the registry's group has just these, and no change is under way.
+/// Waits until a node's registry lists `count` voters, its Raft group has exactly those, and no change is in progress.
 fn voters(cluster: &Cluster, which: usize, count: usize) -> BTreeMap<u64, NodeId> {
     let start = Instant::now();
     loop {
         let node = cluster.node(which);
-        let seats: BTreeMap<u64, NodeId> =
+        let listed: BTreeMap<u64, NodeId> =
             node.registry.state().registry_seats().map(|(node, replica)| (replica, node)).collect();
         let group = node.registry.group().filter(|group| group.settled());
-        if seats.len() == count && group.is_some_and(|group| group.voters() == seats) {
-            return seats;
+        if listed.len() == count && group.is_some_and(|group| group.voters() == listed) {
+            return listed;
         }
-        assert!(start.elapsed() < TIMEOUT, "never {count} voters: {seats:?}");
+        assert!(start.elapsed() < TIMEOUT, "never {count} voters: {listed:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
-fn a_registry_that_has_grown_to_five_voters_bears_the_loss_of_two_founders() {
+fn five_voter_registry_tolerates_loss_of_two_initial_nodes() {
     let mut cluster = founded(3);
     voters(&cluster, 0, 3);
     for which in 3..5 {
@@ -38,7 +38,7 @@ fn a_registry_that_has_grown_to_five_voters_bears_the_loss_of_two_founders() {
 }
 
 #[test]
-fn a_node_that_is_removed_leaves_its_seat_and_does_not_come_back() {
+fn removed_node_is_replaced_as_voter() {
     let mut cluster = founded(3);
     assert_eq!(cluster.add(), 3);
     cluster.start(3);
@@ -57,7 +57,7 @@ fn a_node_that_is_removed_leaves_its_seat_and_does_not_come_back() {
     assert!(after.values().all(|node| *node != id) && after != before, "{after:?}");
 }
 
-/// Two that join at once may ask each other first, and would wait for each other for good.
+/// Two nodes that join at the same time may try to follow each other first, and would then wait for each other forever.
 #[test]
 fn a_node_that_knows_no_leader_of_the_registry_is_not_followed() {
     let mut cluster = Cluster::new(3);
@@ -66,10 +66,10 @@ fn a_node_that_knows_no_leader_of_the_registry_is_not_followed() {
         cluster.start(which);
     }
     let links = &cluster.node(0).replicas.context.links;
-    let asked = cluster.node(1).id;
+    let target = cluster.node(1).id;
     let follow = async {
         let mut stream = loop {
-            match links.open(asked, Lane::Control).await {
+            match links.open(target, Lane::Control).await {
                 Ok(stream) => break stream,
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
@@ -77,12 +77,12 @@ fn a_node_that_knows_no_leader_of_the_registry_is_not_followed() {
         stream.send.send(vec![wire::WatchRequest { from_index: 0, edge: false }.encode_to_vec().into()]).await.unwrap();
         stream.receive.next().await
     };
-    let ended = block(async { tokio::time::timeout(TIMEOUT, follow).await }).expect("it is told to look elsewhere");
+    let ended = block(async { tokio::time::timeout(TIMEOUT, follow).await }).expect("the watch is closed");
     assert!(matches!(ended, Ok(None) | Err(_)), "{ended:?}");
 }
 
-/// Each node that joins has the shards planned anew, while the moves of the last plan are under way. A replica that votes
-/// already must not go for that: from one copy to two, each has to stay.
+/// Each joining node triggers a new plan while the previous plan's moves are in progress. That must not remove a
+/// replica that is already a voter: a group that has grown from one replica to two needs both.
 #[test]
 fn nodes_that_join_one_after_the_other_cost_no_shard_its_majority() {
     for _ in 0..3 {
@@ -100,7 +100,7 @@ fn nodes_that_join_one_after_the_other_cost_no_shard_its_majority() {
         for which in 0..5 {
             cluster.node(which).until("the end of all moves", settled);
         }
-        // Shards are being handed to the nodes that should lead them.
+        // Leadership is still moving to the preferred nodes.
         for shard in (0..4).map(ShardId) {
             eventually("an owner that a majority follows", || {
                 let owner = cluster.node(4).all_owned().owners[&shard].node;
