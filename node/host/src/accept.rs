@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Connection, Listener, Tasks};
 
-/// The pause before accepting again after the system refused (too many open files).
+/// The pause after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a handshake is left alone, however many newer clients wait. Those that come all at once, as behind a restart, would
-/// else displace each other for ever.
+/// A handshake is not displaced during this time, however many newer clients wait. Otherwise clients that arrive
+/// together, as after a restart, would displace each other forever.
 const HANDSHAKE_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Connection metrics of a listener. Cheap to clone.
@@ -68,37 +68,37 @@ pub struct ConnectionLimits {
 pub struct Acceptor {
     name: &'static str,
     listener: Box<dyn Listener>,
-    places: Arc<Permits>,
+    places/*=>permits*/: Arc<Permits>,
     stop: CancellationToken,
 }
 
 /// The connection slots of a listener.
 struct Permits {
-    room: ConnectionLimits,
+    room/*=>limits*/: ConnectionLimits,
     metrics: AcceptMetrics,
     taken: Mutex<Occupancy>,
-    /// There may be room for whoever waits.
+    /// Notified when a slot may have become free.
     freed: Notify,
 }
 
 #[derive(Default)]
 struct Occupancy {
     connections: u32,
-    /// Places given so far.
-    given: u64,
-    /// By the numbers of their places: the first is the oldest.
+    /// The number of permits issued so far.
+    given/*=>issued*/: u64,
+    /// Unfinished handshakes by permit number, so the first is the oldest.
     handshakes: BTreeMap<u64, Handshake>,
 }
 
 struct Handshake {
     since: Instant,
-    /// A newer client needs its place.
+    /// Cancelled when a newer client needs the slot.
     displaced: CancellationToken,
 }
 
 /// A connection slot, held while the connection is open. It counts as an unfinished handshake at first.
 pub struct ConnectionPermit {
-    places: Arc<Permits>,
+    places/*=>permits*/: Arc<Permits>,
     number: u64,
     displaced: CancellationToken,
 }
@@ -115,7 +115,7 @@ impl ConnectionPermit {
     }
 
     /// Marks the handshake as complete or unnecessary, so that no newer connection can take the slot.
-    pub fn settle(&self) {
+    pub fn settle/*=>complete_handshake*/(&self) {
         if self.places.taken.lock().handshakes.remove(&self.number).is_some() {
             self.places.metrics.handshakes.dec();
             self.places.freed.notify_one();
@@ -133,11 +133,11 @@ impl Drop for ConnectionPermit {
 }
 
 impl Permits {
-    /// Waits for a place. Only one may wait.
+    /// Waits for a slot. Only one caller may wait at a time.
     async fn next(self: &Arc<Permits>) -> ConnectionPermit {
         loop {
             match self.take(Instant::now()) {
-                Ok(place) => return place,
+                Ok(permit) => return permit,
                 Err(Some(until)) => {
                     let _ = timeout_at(until, self.freed.notified()).await;
                 }
@@ -146,7 +146,8 @@ impl Permits {
         }
     }
 
-    /// Takes a place. Without one the oldest handshake has to go, or is the next to go at the time that is returned.
+    /// Takes a free slot. If there is none, displaces the oldest handshake, or returns the time at which it may be
+    /// displaced.
     fn take(self: &Arc<Permits>, now: Instant) -> Result<ConnectionPermit, Option<Instant>> {
         let ConnectionLimits { connections_max, handshakes_max } = self.room;
         let mut taken = self.taken.lock();
@@ -178,18 +179,19 @@ impl Acceptor {
     pub fn new(
         name: &'static str,
         listener: Box<dyn Listener>,
-        room: ConnectionLimits,
+        limits: ConnectionLimits,
         metrics: AcceptMetrics,
         stop: CancellationToken,
     ) -> Acceptor {
-        let places = Permits { room, metrics, taken: Mutex::default(), freed: Notify::new() };
-        Acceptor { name, listener, places: Arc::new(places), stop }
+        let permits = Permits { room: limits, metrics, taken: Mutex::default(), freed: Notify::new() };
+        Acceptor { name, listener, places: Arc::new(permits), stop }
     }
 
     /// Runs `serve` for each connection in a task called `task_name`, until the node stops.
     ///
-    /// The token passed to `serve` is cancelled only after the listening socket is closed. A client that is asked to leave reconnects
-    /// at once. If it is refused, it knows that nothing was sent; in the backlog of a closing socket it would be reset mid-request.
+    /// The token passed to `serve` is cancelled only after the listening socket is closed, because a client that is
+    /// disconnected reconnects at once. If its connection is refused, it knows that nothing was sent. In the backlog of
+    /// a closing socket it would be reset mid-request.
     pub async fn serve<F>(
         mut self,
         tasks: Tasks,
@@ -248,7 +250,7 @@ mod tests {
     use super::*;
     use crate::BoxFuture;
 
-    /// Answers as it is told, then waits for ever.
+    /// A listener that returns scripted results, then waits forever.
     struct Script(VecDeque<io::Result<()>>);
 
     impl Listener for Script {
@@ -268,13 +270,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_listener_waits_and_a_refusal_is_tried_again() {
+    async fn waits_when_full_and_retries_accept_errors() {
         let refused = || Err(io::Error::other("too many open files"));
         let script = Script([refused(), Ok(()), Ok(()), Ok(())].into());
         let metrics = AcceptMetrics::default();
         let stop = CancellationToken::new();
-        let room = ConnectionLimits { connections_max: 2, handshakes_max: 2 };
-        let mut acceptor = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop.clone());
+        let limits = ConnectionLimits { connections_max: 2, handshakes_max: 2 };
+        let mut acceptor = Acceptor::new("test", Box::new(script), limits, metrics.clone(), stop.clone());
         let (_, first) = acceptor.next().await.expect("one after the refusal");
         let (_, second) = acceptor.next().await.expect("another");
         assert_eq!((metrics.refused.get(), metrics.accepted.get(), metrics.open.get()), (1, 2, 2));
@@ -283,18 +285,18 @@ mod tests {
             let mut third = std::pin::pin!(acceptor.next());
             assert!(third.as_mut().now_or_never().is_none(), "the acceptor is full");
             drop(first);
-            let (_, third) = third.now_or_never().expect("there is room").expect("not stopped");
+            let (_, third) = third.now_or_never().expect("a slot is free").expect("not stopped");
             third.settle();
             assert_eq!((metrics.open.get(), metrics.handshakes.get(), metrics.displaced.get()), (2, 0, 0));
         }
-        // A listener that waits stops, too.
+        // A waiting acceptor stops too.
         stop.cancel();
         assert!(acceptor.next().now_or_never().expect("at once").is_none());
     }
 
     #[tokio::test]
     async fn closes_the_listener_before_it_ends_connections() {
-        /// Records, when it is closed, whether its connection had already been asked to end.
+        /// Records, when it is dropped, whether its connection's token was already cancelled.
         struct Probe(Script, Arc<Mutex<Option<CancellationToken>>>, Arc<Mutex<Option<bool>>>);
 
         impl Listener for Probe {
@@ -331,27 +333,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_handshake_makes_room_for_a_newer_client() {
+    async fn newer_client_displaces_oldest_handshake() {
         const LONG: Duration = Duration::from_secs(60);
         // Either limit may be reached.
-        for room in [
+        for limits in [
             ConnectionLimits { connections_max: 9, handshakes_max: 2 },
             ConnectionLimits { connections_max: 3, handshakes_max: 9 },
         ] {
             let script = Script((0..4).map(|_| Ok(())).collect());
             let metrics = AcceptMetrics::default();
             let stop = CancellationToken::new();
-            let mut acceptor = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop);
-            let (_, served) = acceptor.next().await.expect("there is room");
+            let mut acceptor = Acceptor::new("test", Box::new(script), limits, metrics.clone(), stop);
+            let (_, served) = acceptor.next().await.expect("a slot is free");
             served.settle();
-            let (_, oldest) = acceptor.next().await.expect("there is room");
-            let (_, other) = acceptor.next().await.expect("there is room");
+            let (_, oldest) = acceptor.next().await.expect("a slot is free");
+            let (_, other) = acceptor.next().await.expect("a slot is free");
             let idle = async move { oldest.handshake(LONG, std::future::pending::<()>()).await };
             let began = Instant::now();
-            let (given_up, newer) = tokio::join!(idle, acceptor.next());
-            assert!(given_up.is_none() && newer.is_some() && began.elapsed() < LONG / 2, "{room:?}");
+            let (displaced, newer) = tokio::join!(idle, acceptor.next());
+            assert!(displaced.is_none() && newer.is_some() && began.elapsed() < LONG / 2, "{limits:?}");
             assert_eq!((metrics.handshakes.get(), metrics.displaced.get()), (2, 1));
-            assert_eq!(other.handshake(LONG, std::future::ready(7)).await, Some(7), "the others go on");
+            assert_eq!(other.handshake(LONG, std::future::ready(7)).await, Some(7), "other handshakes continue");
             assert_eq!((metrics.open.get(), metrics.handshakes.get()), (3, 1));
         }
     }

@@ -1,15 +1,15 @@
-//! Where a thread may be held up: work on files belongs in blocking work, so that a slow disk never holds a worker of the
-//! runtime, and with it pings, verdicts and other clients' calls.
+//! Tracks whether a thread may block. File operations must run as blocking work, so that a slow disk never stalls a
+//! runtime worker, and with it pings, failure detection and other clients' calls.
 
 use std::cell::Cell;
 
 thread_local! {
-    /// How many pieces of blocking work this thread is in.
+    /// The nesting depth of blocking work on this thread.
     static DEPTH: Cell<u32> = const { Cell::new(0) };
 }
 
-/// In blocking work until it drops, also by a panic.
-struct Inside;
+/// Marks the thread as in blocking work until it is dropped, including by a panic.
+struct Inside/*=>BlockingGuard*/;
 
 impl Inside {
     fn enter() -> Inside {
@@ -24,17 +24,18 @@ impl Drop for Inside {
     }
 }
 
-/// Does what may hold this thread up. `Host::run_blocking` calls it; tests do, where no node runs.
+/// Runs `work` as blocking work. Called by `Host::run_blocking`, and by tests that run no node.
 pub fn may_block<T>(work: impl FnOnce() -> T) -> T {
     let _inside = Inside::enter();
     work()
 }
 
-/// Refuses a call of a disk outside of blocking work. The simulated disks ask; a real one cannot afford to crash.
+/// Asserts that a disk call runs in blocking work. Only simulated disks check this, because a real node must not crash
+/// for it.
 ///
 /// # Panics
-/// This thread is in no blocking work: the message names the call.
-pub fn refuse_outside(call: &str) {
+/// Panics, naming `call`, if this thread is not in blocking work.
+pub fn refuse_outside/*=>assert_may_block*/(call: &str) {
     assert!(DEPTH.get() > 0, "{call} outside of blocking work: wrap it in `Host::run_blocking`");
 }
 

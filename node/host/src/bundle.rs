@@ -1,5 +1,5 @@
-//! Small pieces of work that share the task of whoever begins them: what wakes many of them at once wakes one task, what they hand to
-//! that task wakes nobody, and it leaves together.
+//! Runs small futures on the task that starts them. An event that wakes many of them wakes one task, passing results to
+//! that task needs no further wake-up, and their output leaves in one write.
 
 use parking_lot::Mutex;
 use std::future::{Future, poll_fn};
@@ -11,28 +11,28 @@ use tokio::task::coop::unconstrained;
 
 use super::{BoxFuture, Subtask, Tasks, Unordered};
 
-/// Work beside a main future, in its task.
+/// Futures that run alongside a main future, on its task.
 ///
-/// The pieces run one after the other, so none may take long at a time. How many there are is up to the caller, as it is with
-/// tasks.
+/// They are polled in turn, so none may take long per poll. As with tasks, the caller must limit their number.
 #[derive(Default)]
 pub struct Bundle {
     added: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
 impl Bundle {
-    /// Adds work. Only the main future calls this; the work begins when that waits next.
+    /// Adds a future, which starts when the main future next yields. Only the main future may call this.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.added.lock().push(Box::pin(work));
     }
 
-    /// Runs `main` and what it adds. What is left when it ends goes on in one of `tasks`.
-    pub async fn beside<T>(&self, mut main: Pin<&mut impl Future<Output = T>>, tasks: &Tasks) -> T {
+    /// Runs `main` and the futures that it adds. Those still running when `main` ends continue in a task of `tasks`.
+    pub async fn beside/*=>run*/<T>(&self, mut main: Pin<&mut impl Future<Output = T>>, tasks: &Tasks) -> T {
         let mut all = Subtask::default();
         let mut of_main = Subtask::default();
         let mut running = Unordered::default();
         let mut round = |cx: &mut Context<'_>| {
-            // First, so that `main` finds all that they have for it. What a task may do in one turn is too little for all of them.
+            // Poll these first, so that `main` sees all their results. They are unconstrained, because tokio's budget
+            // per poll is too small for all of them.
             while let Poll::Ready(Some(())) = unconstrained(running.next()).poll_unpin(cx) {}
             let polled = of_main.poll(cx, |cx| main.as_mut().poll(cx));
             let mut added = self.added.lock();
@@ -62,7 +62,7 @@ mod tests {
     use crate::testing::{MemoryDisk, TestHost};
 
     #[tokio::test]
-    async fn work_and_who_began_it_wake_each_other_within_their_task() {
+    async fn futures_and_main_wake_each_other_without_waking_task() {
         let tasks = Tasks::new(TestHost::new(MemoryDisk::default(), 1));
         let bundle = Bundle::default();
         let (from_outside, outside) = oneshot::channel();
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_outlives_who_began_it() {
+    async fn futures_outlive_main() {
         let tasks = Tasks::new(TestHost::new(MemoryDisk::default(), 1));
         let bundle = Bundle::default();
         let (go, gone) = oneshot::channel();

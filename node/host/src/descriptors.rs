@@ -1,6 +1,7 @@
-//! Descriptors: how many this process may have, and the errors of those who get none.
+//! The process's file descriptor limit, and errors from exhausting it.
 //!
-//! Sockets and files come from one small number (`ulimit -n`). Who opens a file and gets none waits: the disk is not broken.
+//! Sockets and files share one small limit (`ulimit -n`). A caller that cannot open a file for this reason waits and
+//! retries, because the disk is not broken.
 
 use std::fmt;
 use std::io;
@@ -8,10 +9,10 @@ use std::io;
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Asked for when the hard limit is none.
+/// The limit to request if there is no hard limit.
 const UNLIMITED: u64 = 1 << 20;
 
-/// An open that found no descriptor left, in the process or in the system.
+/// The error of an open that failed because the process or the system has no descriptor left.
 #[derive(Debug)]
 struct OutOfDescriptors(String);
 
@@ -23,25 +24,25 @@ impl fmt::Display for OutOfDescriptors {
 
 impl std::error::Error for OutOfDescriptors {}
 
-/// The error of an open for which there was no descriptor; `words` say what was tried.
-pub fn out_of_descriptors(words: String) -> io::Error {
-    io::Error::other(OutOfDescriptors(words))
+/// Creates an error for which [`is_out_of_descriptors`] is true. `message` describes the operation.
+pub fn out_of_descriptors(message: String) -> io::Error {
+    io::Error::other(OutOfDescriptors(message))
 }
 
-/// Whether an error says that the process (EMFILE) or the system (ENFILE) has no descriptor left.
+/// Whether an error reports that the process (EMFILE) or the system (ENFILE) has no descriptor left.
 pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     let by_code = |code| [Errno::MFILE, Errno::NFILE].iter().any(|errno| errno.raw_os_error() == code);
     error.raw_os_error().is_some_and(by_code) || error.get_ref().is_some_and(|inner| inner.is::<OutOfDescriptors>())
 }
 
-/// Raises this process's soft limit of descriptors to its hard one and returns what it is then.
+/// Raises this process's soft descriptor limit to the hard limit, and returns the resulting limit.
 pub fn raise_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.unwrap_or(UNLIMITED.max(limit.current.unwrap_or(0)));
     let raised = Rlimit { current: Some(wanted), maximum: limit.maximum };
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => wanted,
-        // Some systems have a lower limit of their own than the hard one that they tell.
+        // Some systems enforce a lower limit than the hard limit that they report.
         Err(_) => limit.current.unwrap_or(wanted),
     }
 }
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_want_of_descriptors_is_told_from_other_errors() {
+    fn distinguishes_descriptor_exhaustion_from_other_errors() {
         assert!(is_out_of_descriptors(&Errno::MFILE.into()));
         assert!(is_out_of_descriptors(&Errno::NFILE.into()));
         assert!(is_out_of_descriptors(&out_of_descriptors("open x".into())));

@@ -11,25 +11,26 @@ use std::sync::Arc;
 use super::descriptors::{is_out_of_descriptors, out_of_descriptors};
 use super::{BLOCK_BYTES, Disk, DiskFile, Open};
 
-/// Parts shorter than this in total are joined and written by one call.
+/// Parts up to this total size are concatenated and written with one call.
 const JOIN_BYTES_MAX: usize = 64 * 1024;
 
 /// The operating system's file system. Every error names its file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk;
 
-/// Adds what was tried and where to an error, keeping its kind, whether it is for want of descriptors, and the system's
-/// words.
-fn context(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+/// Adds the operation and the path to an error. Keeps its kind, its message, and whether it reports a lack of
+/// descriptors.
+fn context(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| {
-        let words = format!("{what} {}: {error}", path.display());
-        if is_out_of_descriptors(&error) { out_of_descriptors(words) } else { io::Error::new(error.kind(), words) }
+        let message = format!("{operation} {}: {error}", path.display());
+        if is_out_of_descriptors(&error) { out_of_descriptors(message) } else { io::Error::new(error.kind(), message) }
     }
 }
 
 fn open(path: &Path, how: Open) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    // The data folder holds the secret of the reset keys, and `weft ca` writes private keys.
+    // Owner-only access, because the data directory holds the secret of the reset keys, and `weft ca` writes private
+    // keys.
     options.read(true).write(how != Open::Read).mode(0o600);
     match how {
         Open::Read | Open::Write => {}
@@ -47,7 +48,7 @@ impl Disk for OsDisk {
     #[cfg(target_os = "linux")]
     fn open_direct(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
         let file = open(path, how)?;
-        // Not every file system can, and a descriptor may be lacking.
+        // Fall back to buffered writes if the file system lacks `O_DIRECT` or no descriptor is left.
         let direct = OpenOptions::new().write(true).custom_flags(rustix::fs::OFlags::DIRECT.bits() as i32).open(path);
         Ok(Arc::new(OsFile { file, direct: direct.ok() }))
     }
@@ -83,7 +84,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path).and_then(|folder| folder.sync_all()).map_err(context("sync directory", path))
+        File::open(path).and_then(|dir| dir.sync_all()).map_err(context("sync directory", path))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -108,12 +109,12 @@ impl Disk for OsDisk {
 /// An open file of the operating system.
 struct OsFile {
     file: File,
-    /// The same file, for writes past the page cache. Reads stay with the cache, which reads ahead; the system drops from it what
-    /// is written here.
+    /// The same file opened with `O_DIRECT`, for writes. Reads use the page cache for its read-ahead. The system
+    /// invalidates the cached pages that a direct write covers.
     direct: Option<File>,
 }
 
-/// Writes whole blocks to a file that takes them only from memory that begins with a block.
+/// Writes whole blocks to an `O_DIRECT` file, copying them to a block-aligned buffer if necessary.
 fn write_blocks(file: &File, blocks: &[u8], at: u64) -> io::Result<()> {
     if blocks.as_ptr().addr().is_multiple_of(BLOCK_BYTES) {
         return file.write_all_at(blocks, at);
@@ -138,7 +139,8 @@ impl DiskFile for OsFile {
     fn write_at(&self, data: &[u8], at: u64) -> io::Result<()> {
         let is_blocks = at.is_multiple_of(BLOCK_BYTES as u64) && data.len().is_multiple_of(BLOCK_BYTES);
         match self.direct.as_ref().filter(|_| is_blocks).map(|direct| write_blocks(direct, data, at)) {
-            // A device with larger blocks refuses it as invalid.
+            // A device with larger blocks rejects the direct write as invalid, so it is repeated through the page
+            // cache.
             Some(written) if !written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput) => {
                 written
             }
@@ -176,9 +178,10 @@ impl DiskFile for OsFile {
 
     #[cfg(target_os = "linux")]
     fn evict(&self, bytes: u64) {
-        // The block that is written next stays, or it would have to be read first. And no length would mean all.
+        // Keep the last partial block, which the next write would have to read back. A length of 0 would mean the whole
+        // file.
         if let Some(bytes) = std::num::NonZero::new(bytes - bytes % BLOCK_BYTES as u64) {
-            // It is advice: where it is not taken, the pages stay for longer.
+            // This is only advice. If it fails, the pages stay cached for longer.
             let _ = rustix::fs::fadvise(&self.file, 0, Some(bytes), rustix::fs::Advice::DontNeed);
         }
     }
@@ -194,7 +197,7 @@ impl DiskFile for OsFile {
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
             Ok(()) => Ok(()),
-            // Not every file system can; a write may then meet a full disk.
+            // The file system cannot preallocate, so a later write may hit a full disk.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => self.set_len(bytes),
             Err(error) => Err(error.into()),
         }
@@ -220,8 +223,8 @@ mod tests {
 
     #[test]
     fn writes_parts_and_reads_them_back() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("file");
         let file = OsDisk.open(&path, Open::Create).expect("create");
         assert!(OsDisk.open(&path, Open::Create).is_err());
         let big = vec![7u8; JOIN_BYTES_MAX];
@@ -234,18 +237,18 @@ mod tests {
         assert_eq!(&read[5..], &big[..]);
         file.allocate(1 << 20).expect("allocate");
         assert_eq!(file.len().expect("len"), 1 << 20);
-        assert_eq!(&file.read_exact_at(5, 0).expect("read")[..], b"xyzab", "what was there stays");
-        assert_eq!(OsDisk.list(folder.path()).expect("list"), vec![PathBuf::from("file")]);
-        assert!(OsDisk.free_bytes(folder.path()).expect("free") > 0);
+        assert_eq!(&file.read_exact_at(5, 0).expect("read")[..], b"xyzab", "existing data is kept");
+        assert_eq!(OsDisk.list(dir.path()).expect("list"), vec![PathBuf::from("file")]);
+        assert!(OsDisk.free_bytes(dir.path()).expect("free") > 0);
     }
 
     #[test]
-    fn what_is_written_past_the_page_cache_is_read_in_place_of_what_the_cache_had() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let file = OsDisk.open_direct(&folder.path().join("file"), Open::Replace).expect("create");
+    fn reads_see_direct_writes() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = OsDisk.open_direct(&dir.path().join("file"), Open::Replace).expect("create");
         let mut expected = vec![0; 4 * BLOCK_BYTES];
         file.write_at(&expected, 0).expect("write");
-        let memory: Vec<u8> = (0..4 * BLOCK_BYTES).map(|place| (place % 251) as u8).collect();
+        let memory: Vec<u8> = (0..4 * BLOCK_BYTES).map(|index| (index % 251) as u8).collect();
         let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
         for (from, bytes, at) in
             [(aligned, BLOCK_BYTES, 0), (aligned + 1, 2 * BLOCK_BYTES, BLOCK_BYTES), (7, 100, 5), (9, BLOCK_BYTES, 0)]
@@ -259,8 +262,8 @@ mod tests {
 
     #[test]
     fn a_lock_is_exclusive_until_dropped() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let path = folder.path().join("LOCK");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("LOCK");
         let held = OsDisk.lock(&path).expect("lock");
         assert_eq!(OsDisk.lock(&path).err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
         drop(held);

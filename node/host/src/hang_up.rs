@@ -1,17 +1,17 @@
-//! Ends a byte stream so that its other end reads all that was sent.
+//! Closes a byte stream gracefully, so that the other end can read everything that was sent.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// How long the other end may take to read the last of it and to hang up as well. Then it is cut off.
+/// How long the other end may take to read the remaining data and close its side.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Says that nothing more is sent, and passes over what still comes until the other end has hung up, too.
+/// Shuts down the write side, then discards incoming data until the other end closes too.
 ///
-/// TCP resets a connection that is closed while bytes of the other end are unread, or on their way: what was sent at last may
-/// then never be read.
+/// TCP resets a connection that is closed while incoming bytes are unread or in flight, and the other end may then
+/// never read the last data sent.
 pub async fn hang_up(io: &mut (impl AsyncRead + AsyncWrite + Unpin + ?Sized)) {
     let ending = async {
         io.shutdown().await?;
@@ -19,7 +19,7 @@ pub async fn hang_up(io: &mut (impl AsyncRead + AsyncWrite + Unpin + ?Sized)) {
         while io.read(&mut unread).await? > 0 {}
         io::Result::Ok(())
     };
-    // An end that breaks is one, too.
+    // An error also ends the connection, so it is ignored.
     let _ = tokio::time::timeout(TIMEOUT, ending).await;
 }
 
@@ -33,7 +33,7 @@ mod tests {
     use crate::testing::MemoryDisk;
 
     #[tokio::test]
-    async fn the_last_words_are_read_whatever_comes_meanwhile() {
+    async fn final_data_is_read_despite_unread_input() {
         let host = Production::new(Arc::new(MemoryDisk::default()));
         let mut listener = host.listen(([127, 0, 0, 1], 0).into()).await.expect("a port");
         let (near, far) = tokio::join!(host.connect(listener.local_addr()), listener.accept());

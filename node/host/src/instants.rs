@@ -1,4 +1,4 @@
-//! Instants that the timers of a node share, so that it wakes once for all that is due at about the same time.
+//! Aligns a node's timers, so that it wakes once for all that are due at about the same time.
 
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -6,27 +6,27 @@ use std::time::Duration;
 use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// What is not urgent is due at multiples of this.
+/// Timers that are not urgent are aligned to multiples of this.
 pub const SHARED_EVERY: Duration = Duration::from_millis(100);
 
-/// Since when each runtime counts. In simulation every node has a runtime, and a clock, of its own.
-static BEGAN: Mutex<Vec<(Id, Instant)>> = Mutex::new(Vec::new());
+/// The origin of each runtime's alignment. In simulation every node has its own runtime and clock.
+static BEGAN/*=>ORIGINS*/: Mutex<Vec<(Id, Instant)>> = Mutex::new(Vec::new());
 
-/// The last instant up to `at` of those that all tasks of this runtime share, `every` apart.
+/// Rounds `at` down to a multiple of `every`, counted from this runtime's origin.
 pub fn shared(at: Instant, every: Duration) -> Instant {
     let past = at.saturating_duration_since(began()).as_nanos() % every.as_nanos();
     at - Duration::from_nanos(u64::try_from(past).unwrap_or_default())
 }
 
-/// Ticks now, and then at each multiple of `every`, together with all others of this runtime that tick as often. A tick that is
-/// missed is left out.
+/// Returns an interval that ticks immediately and then at each multiple of `every`, together with this runtime's other
+/// intervals of that period. Missed ticks are skipped.
 pub fn interval(every: Duration) -> Interval {
     let mut interval = interval_at(shared(Instant::now(), every), every);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     interval
 }
 
-fn began() -> Instant {
+fn began/*=>origin*/() -> Instant {
     let mut all = BEGAN.lock();
     let here = Handle::current().id();
     let known = all.iter().find(|(runtime, _)| *runtime == here).map(|(_, began)| *began);
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_due_at_about_the_same_time_is_due_together() {
+    async fn rounds_nearby_instants_to_same_tick() {
         let first = shared(Instant::now() + Duration::from_secs(1), SHARED_EVERY);
         for later in 0..50 {
             assert_eq!(shared(first + Duration::from_millis(later), SHARED_EVERY), first);
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_ticks_as_often_ticks_together_whenever_it_began() {
+    async fn intervals_of_same_period_tick_together() {
         let every = Duration::from_millis(20);
         shared(Instant::now(), every);
         for late in [0, 7, 13] {

@@ -1,7 +1,21 @@
 //! The I/O abstraction: disks, sockets, clocks, random numbers and tasks.
 //!
-//! Nodes do their I/O through [`Host`], so production and simulation run the same code. The `production` module implements it
-//! for the operating system, and `sim-tests` implements it for turmoil.
+//! Nodes do their I/O through [`Host`], so production and simulation run the same code. The `production` module
+//! implements it for the operating system, `sim-tests` for turmoil, and `testing` for unit tests, with an in-memory
+//! disk that can crash.
+//!
+//! [`Tasks`] spawns named tasks that are cancelled when the node stops. [`Workers`] selects their threads: Raft threads
+//! for work that other nodes wait for, and client workers for work that clients cause (`threads`). [`Acceptor`] is the
+//! accept loop of the client listeners, and [`Stage`] attributes CPU time. [`Subtask`], [`Bundle`] and `instants`
+//! reduce wake-ups.
+//!
+//! # Invariants
+//!
+//! - [`Disk`] and [`DiskFile`] calls block, so they must run inside `run_blocking`. Simulated disks panic anywhere
+//!   else.
+//! - File data is durable only after `sync_data`. A creation, rename or removal is durable only after `sync_dir`.
+//! - Running out of file descriptors is a retryable error, not a disk failure (`descriptors`).
+//! - The wall clock may jump.
 
 use std::future::Future;
 use std::io;
@@ -19,13 +33,13 @@ pub mod disk;
 mod hang_up;
 pub mod instants;
 pub mod production;
-mod race;
+mod race/*=>connect*/;
 pub mod stage;
 mod subtask;
 pub mod tasks;
 pub mod testing;
 pub mod threads;
-mod turn;
+mod turn/*=>yield_once*/;
 mod volatile;
 
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
@@ -41,7 +55,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use weft_cluster::ids::Millis;
 
-/// A boxed future, as the seam's methods return them.
+/// A boxed future, as returned by the methods of [`Host`].
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A byte stream to a client or a server: TCP in production, turmoil's TCP in simulation.
@@ -50,24 +64,24 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
 /// A boxed byte stream with the address of its other end.
 pub struct Connection {
-    /// The bytes.
     pub io: Box<dyn Io>,
-    /// The other end.
+    /// The address of the other end.
     pub remote: SocketAddr,
 }
 
 /// Accepts byte streams.
 pub trait Listener: Send + 'static {
-    /// The address bound, with the port that the system chose if 0 was asked for.
+    /// The bound address. If port 0 was requested, it has the port that the system chose.
     fn local_addr(&self) -> SocketAddr;
     /// The next connection. Errors are transient (too many open files): back off and call again.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>>;
-    /// Has the system ask clients that have said nothing for `after` whether they are there, and end their connections if they do
-    /// not answer within `timeout`; in whole seconds. Protocols without pings need it. Simulated sockets have nothing like it.
+    /// Configures TCP keepalive for accepted connections, in whole seconds: probes start after `after` of silence, and
+    /// the connection is closed if they go unanswered for `timeout`. Protocols without pings need this. Simulated
+    /// sockets ignore it.
     fn keep_alive(&mut self, _after: Duration, _timeout: Duration) {}
 }
 
-/// What a QUIC socket was asked for, and what the system granted.
+/// The requested or granted buffer sizes of a QUIC socket.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketBuffers {
     /// Bytes of the receive buffer.
@@ -77,29 +91,31 @@ pub struct SocketBuffers {
 }
 
 /// Work that blocks a thread.
-pub type Work = Box<dyn FnOnce() + Send>;
+pub type Work/*=>BlockingWork*/ = Box<dyn FnOnce() + Send>;
 
-/// The threads that run a task. Each kind has a queue of its own.
+/// The threads that run a task. Each set has its own run queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Workers {
-    /// What other nodes wait for: links and their pings, gossip, the registry, storage, probes. It is the first lane.
+    /// The first Raft thread, for work that other nodes wait for: links and their pings, gossip, the registry, storage
+    /// and probes.
     #[default]
     Core,
-    /// The lane of the raft group with this number: its replica and its owner. Groups are spread over the lanes that there are.
+    /// The Raft thread of the group with this number, which runs its replica and leader tasks. Groups are spread over
+    /// the threads.
     Lane(u64),
-    /// What clients cause: their connections, requests and calls. However much of it there is, the core gets its turn.
+    /// The client workers, for client connections, requests and calls. Their load cannot starve the Raft threads.
     Clients,
 }
 
-/// What a node needs from the world.
+/// A node's access to the outside world.
 pub trait Host: Send + Sync + 'static {
     /// The file system.
     fn disk(&self) -> Arc<dyn Disk>;
 
     /// Binds a UDP socket and builds a QUIC endpoint on it.
     ///
-    /// Returns what was granted of `buffers`. In simulation the endpoint's randomness is seeded by the
-    /// host; `config` carries the stable reset key and connection ids in both worlds.
+    /// Also returns the granted buffer sizes. In simulation the host seeds the endpoint's randomness. `config` carries
+    /// the stable reset key and the connection ID generator, in production and in simulation.
     fn quic<'a>(
         &'a self,
         bind: SocketAddr,
@@ -111,24 +127,25 @@ pub trait Host: Send + Sync + 'static {
     /// Binds a TCP listener.
     fn listen<'a>(&'a self, bind: SocketAddr) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
-    /// Opens a TCP connection, without delay for small writes.
+    /// Opens a TCP connection with Nagle's algorithm disabled.
     fn connect<'a>(&'a self, to: SocketAddr) -> BoxFuture<'a, io::Result<Connection>>;
 
     /// Resolves `host:port`.
     fn resolve<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 
-    /// The address of this machine from which `to` is reached. Nothing is sent.
+    /// Returns the local address from which `to` would be reached. Sends nothing.
     ///
     /// # Errors
-    /// There is no way there, or this world knows of none.
+    /// Fails if there is no route, or `Unsupported` if this host has no routing table.
     fn source_ip(&self, _to: SocketAddr) -> io::Result<IpAddr> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// The wall clock. It may jump; it decides when, never who.
+    /// The wall clock. It may jump, so it may determine when something happens, but never which node is responsible for
+    /// it.
     fn wall(&self) -> Millis;
 
-    /// Fills `buffer` with random bytes fit for ids and keys.
+    /// Fills `buffer` with random bytes suitable for IDs and keys.
     fn entropy(&self, buffer: &mut [u8]);
 
     /// Runs work that blocks: on a thread in production, inline in simulation.
@@ -142,8 +159,8 @@ pub trait Host: Send + Sync + 'static {
         tokio::runtime::Handle::current()
     }
 
-    /// Ends the process at once: after an I/O error or a hung disk nothing it says can be trusted.
-    /// In simulation it crashes the simulated host.
+    /// Aborts the process immediately, because after an I/O error or a hung disk its responses cannot be trusted. In
+    /// simulation this crashes the simulated host.
     fn abort(&self, reason: &str) -> !;
 }
 
@@ -163,64 +180,65 @@ impl dyn Host {
     }
 }
 
-/// A write goes past the page cache only if it begins and ends at multiples of this; see [`Disk::open_direct`].
+/// A write bypasses the page cache only if its position and length are multiples of this. See [`Disk::open_direct`].
 pub const BLOCK_BYTES: usize = 4096;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Open {
+pub enum Open/*=>OpenMode*/ {
     /// For reading; must exist.
     Read,
     /// For reading and writing; must exist.
     Write,
     /// For reading and writing; must not exist.
     Create,
-    /// For reading and writing; made if it is missing, cut to 0 bytes if not.
+    /// For reading and writing; created if it is missing, truncated otherwise.
     Replace,
 }
 
-/// A file system. Every call blocks and belongs in `run_blocking`: simulated disks refuse it elsewhere. Durability needs
-/// `sync_data` on the file and, after a creation, rename or removal, `sync_dir` on its folder.
+/// A file system. Every call blocks and must run in `run_blocking`, which simulated disks enforce. Durability requires
+/// `sync_data` on the file and, after a creation, rename or removal, `sync_dir` on its directory.
 pub trait Disk: Send + Sync + 'static {
     /// Opens a file.
     ///
     /// # Errors
-    /// One of which `descriptors::is_out_of_descriptors` is true says nothing of the disk: nothing was done, and the same
-    /// may be tried again. So for all calls here that open something: `list`, `sync_dir`, `lock`, `remove_dir_all`.
+    /// An error for which `descriptors::is_out_of_descriptors` is true is not a disk failure: nothing was done, and the
+    /// call can be retried. This also applies to `list`, `sync_dir`, `lock` and `remove_dir_all`.
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>>;
-    /// Opens a file that is seldom read. What is written in whole blocks goes past the page cache, where the file system can
-    /// (`O_DIRECT`): without a copy, if it begins with a block in memory, too. It still needs a sync.
+    /// Opens a file that is rarely read. Writes of whole blocks bypass the page cache if the file system supports
+    /// `O_DIRECT`, and avoid a copy if the buffer is block-aligned too. They still need a sync.
     fn open_direct(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path, how)
     }
-    /// Makes a folder and those above it.
+    /// Creates a directory and its missing ancestors.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Renames, replacing `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder and all in it.
+    /// Removes a directory and its contents.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// The names in a folder, sorted.
+    /// Lists the names in a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Whether a file or folder is there.
+    /// Whether a file or directory exists.
     fn exists(&self, path: &Path) -> bool;
-    /// Makes the entries of a folder durable.
+    /// Makes a directory's entries durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Bytes free for this process on the file system that holds `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Takes an exclusive lock on a file until the returned guard drops; `WouldBlock` if another has it.
+    /// Locks a file exclusively until the returned guard is dropped. Fails with `WouldBlock` if another process holds
+    /// the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
-/// An open file. Reads and writes name their place; there is no cursor.
-#[expect(clippy::len_without_is_empty, reason = "`len` asks the system and may fail; nobody asks for emptiness")]
+/// An open file. Reads and writes take a position; there is no cursor.
+#[expect(clippy::len_without_is_empty, reason = "`len` is a fallible system call, and no caller needs `is_empty`")]
 pub trait DiskFile: Send + Sync + 'static {
     /// Reads at least one byte unless `at` is the end; returns how many.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
     /// Writes all of `data`.
     fn write_at(&self, data: &[u8], at: u64) -> io::Result<()>;
-    /// Writes the parts one after the other.
+    /// Writes the parts consecutively.
     fn write_parts_at(&self, parts: &[io::IoSlice<'_>], mut at: u64) -> io::Result<()> {
         for part in parts {
             self.write_at(part, at)?;
@@ -230,16 +248,17 @@ pub trait DiskFile: Send + Sync + 'static {
     }
     /// Makes data and length durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// Says that its first `bytes`, which are synced, will not be read soon: the system may use their pages for something else.
+    /// Hints that the first `bytes`, which are synced, will not be read soon, so the system may drop them from the page
+    /// cache.
     fn evict(&self, _bytes: u64) {}
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Cuts or extends with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
-    /// Extends with zeros and has the file system set the space aside: writes below `bytes` meet no full disk then.
+    /// Extends the file with zeros and reserves the space, so that writes below `bytes` cannot fail on a full disk.
     ///
     /// # Errors
-    /// `StorageFull`: there is not so much; the length may have changed.
+    /// `StorageFull` if there is not enough space. The length may have changed.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         self.set_len(bytes)
     }

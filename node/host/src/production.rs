@@ -1,6 +1,6 @@
-//! The real world: the system's clock, random numbers, sockets and threads.
+//! The production host: the operating system's clock, random numbers, sockets and threads.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is where the world comes in")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this module implements the I/O abstraction")]
 
 use std::io;
 use std::io::Write;
@@ -22,56 +22,56 @@ use super::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Stage, W
 pub struct Production {
     disk: Arc<dyn Disk>,
     rng: SystemRandom,
-    /// Without them, all tasks share the runtime that they are spawned from.
-    apart: Option<Runtimes>,
+    /// The node's own runtimes. Without them, tasks run on the runtime that spawns them.
+    apart/*=>runtimes*/: Option<Runtimes>,
 }
 
 impl Production {
-    /// On the system's file system, through `disk`.
+    /// Creates a host that uses `disk` and runs all tasks on the caller's runtime.
     pub fn new(disk: Arc<dyn Disk>) -> Self {
         Production { disk, rng: SystemRandom::new(), apart: None }
     }
 
-    /// The same for nodes that serve clients, with these threads. The first lane is the runtime from which this is called, one of
-    /// [`threads::lane`](super::threads::lane).
+    /// Creates a host for a node that serves clients, with separate Raft threads and client workers. The calling
+    /// runtime, which must come from [`threads::lane`](super::threads::lane), is the first Raft thread.
     ///
     /// # Errors
-    /// The system gives no more threads.
+    /// Fails if the threads cannot be created.
     pub fn serving(disk: Arc<dyn Disk>, threads: Threads) -> io::Result<Self> {
         Ok(Production { apart: Some(Runtimes::start(threads)?), ..Production::new(disk) })
     }
 }
 
-/// Connections that wait to be accepted: when a node restarts, all its clients come at once. The system may allow fewer
+/// The listen backlog. It is large, because all clients reconnect at once when a node restarts. The system may cap it
 /// (net.core.somaxconn).
 const BACKLOG: u32 = 4_096;
 
 /// A listening socket.
 fn tcp(bind: SocketAddr) -> io::Result<TcpListener> {
     let socket = if bind.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // A node that has just ended leaves connections behind that would keep its successor from its port.
+    // A previous process leaves connections in TIME_WAIT, which would otherwise block the port.
     socket.set_reuseaddr(true)?;
     socket.bind(bind)?;
     socket.listen(BACKLOG)
 }
 
-/// A peer that has said nothing for so long is asked whether it is there, unless its listener sets another interval.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// And given up if it does not answer within this.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often it is asked in that time.
-const QUESTIONS: u32 = 3;
+/// The idle time before TCP keepalive probes start, unless the listener sets another.
+const SILENCE_MAX/*=>KEEPALIVE_IDLE*/: Duration = Duration::from_secs(60);
+/// The connection is closed if the probes go unanswered for this long.
+const ANSWER_TIMEOUT/*=>KEEPALIVE_TIMEOUT*/: Duration = Duration::from_secs(30);
+/// The number of probes sent within the timeout.
+const QUESTIONS/*=>KEEPALIVE_PROBES*/: u32 = 3;
 
-/// So a machine that has lost its power or its network is noticed, also where the protocol has no pings.
+/// TCP keepalive detects a machine that lost power or its network, even if the protocol has no pings.
 fn keepalive(after: Duration, timeout: Duration) -> TcpKeepalive {
-    // What Linux takes (tcp(7)).
+    // The range that Linux accepts (tcp(7)).
     let allowed = |time: Duration| time.clamp(Duration::from_secs(1), Duration::from_secs(32_767));
     TcpKeepalive::new().with_time(allowed(after)).with_interval(allowed(timeout / QUESTIONS)).with_retries(QUESTIONS)
 }
 
-/// Says to the system how a connection is to be served.
+/// Enables keepalive and disables Nagle's algorithm.
 fn tune(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
-    // Where it cannot be had, idle connections stay for longer.
+    // If keepalive is unavailable, dead connections just stay open for longer.
     let _ = SockRef::from(stream).set_tcp_keepalive(keepalive);
     stream.set_nodelay(true)
 }
@@ -149,18 +149,18 @@ impl Host for Production {
 
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
         match &self.apart {
-            Some(apart) => apart.of(on).spawn(task),
+            Some(runtimes) => runtimes.of(on).spawn(task),
             None => tokio::spawn(task),
         }
     }
 
     fn runtime(&self, of: Workers) -> Handle {
-        self.apart.as_ref().map_or_else(Handle::current, |apart| apart.of(of).clone())
+        self.apart.as_ref().map_or_else(Handle::current, |runtimes| runtimes.of(of).clone())
     }
 
     fn abort(&self, reason: &str) -> ! {
         tracing::error!(reason, "aborting the node");
-        // The log may be buffered or off: this line must get out.
+        // The log may be buffered or disabled, so also write to stderr.
         let mut err = io::stderr().lock();
         let _ = writeln!(err, "weft: abort: {reason}");
         let _ = err.flush();
@@ -168,7 +168,7 @@ impl Host for Production {
     }
 }
 
-/// tokio for QUIC, whose tasks are a stage.
+/// quinn's tokio runtime, with its tasks attributed to `Stage::Quic`.
 #[derive(Debug)]
 struct QuicRuntime;
 
@@ -210,7 +210,7 @@ impl Listener for Tcp {
     }
 }
 
-/// Binds a UDP socket and asks for buffers; says what was granted.
+/// Binds a UDP socket with the requested buffer sizes. Also returns the granted sizes.
 fn udp(bind: SocketAddr, buffers: SocketBuffers) -> io::Result<(UdpSocket, SocketBuffers)> {
     let socket = Socket::new(Domain::for_address(bind), Type::DGRAM, Some(Protocol::UDP))?;
     if bind.is_ipv6() {
@@ -229,7 +229,7 @@ fn udp(bind: SocketAddr, buffers: SocketBuffers) -> io::Result<(UdpSocket, Socke
     Ok((socket.into(), granted))
 }
 
-/// Linux answers with twice what it grants: the other half is its own bookkeeping (socket(7)).
+/// Linux reports twice the granted size, and uses the other half for bookkeeping (socket(7)).
 fn usable(reported: usize) -> usize {
     if cfg!(target_os = "linux") { reported / 2 } else { reported }
 }
@@ -256,9 +256,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peers_that_say_nothing_are_asked_whether_they_are_there() {
+    async fn sets_keepalive_within_system_limits() {
         let listener = tcp(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
-        let stream = TcpStream::connect(listener.local_addr().expect("it is bound")).await.expect("it is taken in");
+        let stream = TcpStream::connect(listener.local_addr().expect("it is bound")).await.expect("it connects");
         let socket = SockRef::from(&stream);
         let seconds = Duration::from_secs;
         for (after, timeout, time, interval) in [
@@ -280,11 +280,11 @@ mod tests {
         let connecting = async {
             let mut waiting = Vec::new();
             for _ in 0..400 {
-                waiting.push(TcpStream::connect(at).await.expect("it is taken in"));
+                waiting.push(TcpStream::connect(at).await.expect("it connects"));
             }
             waiting
         };
-        let waiting = tokio::time::timeout(Duration::from_secs(20), connecting).await.expect("none is left outside");
+        let waiting = tokio::time::timeout(Duration::from_secs(20), connecting).await.expect("all fit in the backlog");
         assert_eq!(waiting.len(), 400);
     }
 }

@@ -1,12 +1,13 @@
-//! Connects to a name that has several addresses: whichever answers first.
+//! Connects to a name with several addresses, using whichever responds first.
 
 use super::{Connection, Host};
 
 impl dyn Host {
-    /// Looks up `host:port` and connects to one of its addresses. Names are looked up each time: what has moved is found.
+    /// Resolves `host:port` and connects to one of its addresses. The name is resolved on every call, so address
+    /// changes are noticed.
     ///
     /// # Errors
-    /// One sentence: why the last address that was tried does not answer.
+    /// Describes why the name does not resolve, or why the last address tried failed.
     pub async fn connect_to(&self, name: &str) -> Result<Connection, String> {
         let found = self.resolve(name).await.map_err(|error| format!("look up {name}: {error}"))?;
         if found.is_empty() {

@@ -1,8 +1,8 @@
-//! Where a process's processor time goes: work says which stage of a publish or a call it belongs to.
+//! Attributes CPU time to the stages of a publish or a call.
 //!
-//! Nothing is measured until [`count`] is called: a stage costs one load until then, and two readings of the thread's clock, about a
-//! microsecond, from then on. A stage within another is taken out of that. What is in none is the runtime's own: queues, timers, waking
-//! and waiting.
+//! Nothing is measured until [`enable`] is called. Until then a stage costs one atomic load, and afterwards two reads
+//! of the thread's CPU clock, about a microsecond. Time in a nested stage is not counted for the outer one. Time in no
+//! stage is the runtime's own: queues, timers, waking and waiting.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -13,41 +13,41 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A part of the way of a publish or a call.
+/// A stage in the processing of a publish or a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Connections of clients: their sockets, HTTP/2, decoding and encoding.
-    Door,
-    /// Checks, budgets, packing and answers, in no protocol.
+    /// Client connections: sockets, HTTP/2, decoding and encoding.
+    Door/*=>Frontend*/,
+    /// Protocol-independent validation, budgets, packing and responses.
     Session,
-    /// The way to the owner: windows, attempts, requests to links.
+    /// Forwarding to the shard leader: windows, attempts and link requests.
     Forward,
-    /// Requests on their way into a link.
+    /// Writing requests to a link.
     LinkOut,
-    /// Requests and answers that a link has brought, and the answers to those requests.
+    /// Reading requests and responses from a link, and responding to those requests.
     LinkIn,
     /// Packets, their encryption, and the socket of the links.
     Quic,
-    /// An owner's admission and its proposals.
+    /// A shard leader's admission and proposals.
     Owner,
     /// Raft's own tasks and messages.
     Raft,
-    /// Frames of the journal, written and synced.
+    /// Writing and syncing journal frames.
     Journal,
-    /// Committed entries become state.
+    /// Applying committed entries.
     Apply,
-    /// Events are written to their segments.
+    /// Writing events to their segments.
     Segments,
-    /// An owner tells what came of a proposal.
+    /// A shard leader's responses to a proposal's callers.
     Receipt,
-    /// A call finds its instance, and is carried there and back.
+    /// Routing and proxying a call.
     Call,
     /// Connections to instances.
     Instance,
 }
 
 impl Stage {
-    /// Each with its name in metrics, in the order of the variants.
+    /// Each stage with its metric label, in the order of the variants.
     const ALL: [(Stage, &'static str); 14] = [
         (Stage::Door, "door"),
         (Stage::Session, "session"),
@@ -78,21 +78,21 @@ impl Stage {
     }
 }
 
-static COUNTS: AtomicBool = AtomicBool::new(false);
+static COUNTS/*=>ENABLED*/: AtomicBool = AtomicBool::new(false);
 /// Nanoseconds, by stage.
 static SPENT: [AtomicU64; Stage::ALL.len()] = [const { AtomicU64::new(0) }; Stage::ALL.len()];
 
 thread_local! {
-    /// The stage that this thread is in, and what its clock showed when it came there.
-    static PRESENT: Cell<(Option<Stage>, u64)> = const { Cell::new((None, 0)) };
+    /// This thread's current stage, and its CPU clock when the stage began.
+    static PRESENT/*=>CURRENT*/: Cell<(Option<Stage>, u64)> = const { Cell::new((None, 0)) };
 }
 
-/// Measures from now on, in the whole process.
-pub fn count() {
+/// Enables measuring for the whole process.
+pub fn count/*=>enable*/() {
     COUNTS.store(true, Ordering::Relaxed);
 }
 
-/// The name of each stage and the processor time, user and system, that it has taken since [`count`]; nothing before that.
+/// Returns each stage's name and its user and system CPU time since [`enable`]. Returns nothing before that call.
 pub fn spent() -> impl Iterator<Item = (&'static str, Duration)> {
     let counted = Stage::ALL.into_iter().filter(|_| COUNTS.load(Ordering::Relaxed));
     counted.map(|(stage, name)| (name, Duration::from_nanos(SPENT[stage as usize].load(Ordering::Relaxed))))
@@ -108,8 +108,8 @@ fn switch(next: Option<Stage>) -> Option<Stage> {
     ended
 }
 
-/// Goes back to the stage around this one when it drops.
-struct Within(Option<Stage>);
+/// Restores the enclosing stage when dropped.
+struct Within/*=>StageGuard*/(Option<Stage>);
 
 impl Drop for Within {
     fn drop(&mut self) {
@@ -140,7 +140,7 @@ impl<F: Future> Future for Staged<F> {
 mod tests {
     use super::*;
 
-    /// Keeps this thread busy for so long, by its own clock.
+    /// Keeps this thread busy for `time` of CPU time.
     fn work(time: Duration) {
         let clock = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("it is not negative");
         let end = clock() + time;
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn a_stage_within_another_is_taken_out_of_it_and_sleep_counts_for_none() {
         let ms = Duration::from_millis;
-        assert!(Stage::ALL.iter().enumerate().all(|(place, (stage, _))| *stage as usize == place));
+        assert!(Stage::ALL.iter().enumerate().all(|(index, (stage, _))| *stage as usize == index));
         count();
         Stage::Receipt.run(|| {
             work(ms(2));

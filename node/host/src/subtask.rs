@@ -1,7 +1,7 @@
 //! Parts of a task that wake each other without the runtime.
 //!
-//! To tokio a task that is woken while it runs is one that gives way: it goes to the end of the queue, and another worker is woken to
-//! take it. That is a system call and a switch of threads for work that could go on at once.
+//! tokio treats a task that is woken while it runs as yielding: it moves the task to the end of the queue and wakes
+//! another worker to take it. That costs a system call and a thread switch, for work that could continue immediately.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use futures::stream::FuturesUnordered;
 use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 
-/// So often in a row is a subtask polled that wakes itself. Then other tasks have their turn.
+/// The maximum number of consecutive polls of a subtask that wakes itself, after which other tasks run.
 const ROUNDS_MAX: usize = 8;
 
-/// It has something to do.
+/// The subtask needs to be polled.
 const DUE: u8 = 1;
-/// It is being polled: whoever does that will see that it is due.
+/// The subtask is being polled. The poller checks `DUE` afterwards, so a wake-up need not wake the task.
 const POLLED: u8 = 2;
 
-/// A part of a task with a waker of its own. It is polled only when it was woken, and again at once if that happens while it runs. What
-/// gives way by `yield_now` still waits for the other tasks.
+/// A part of a task with its own waker. It is polled only if it was woken, and again immediately if that happens while
+/// it runs. A future that calls `yield_now` still waits for the other tasks.
 pub struct Subtask {
     state: Arc<State>,
     waker: Waker,
@@ -45,7 +45,7 @@ impl Wake for State {
 }
 
 impl Default for Subtask {
-    /// One that is due.
+    /// Creates a subtask that is due.
     fn default() -> Subtask {
         let state = Arc::new(State { flags: AtomicU8::new(DUE), task: AtomicWaker::new() });
         Subtask { waker: Waker::from(state.clone()), state }
@@ -75,8 +75,8 @@ impl Subtask {
     }
 }
 
-/// A `FuturesUnordered` that wakes its task only for a reason. That one does so whenever it has polled all its futures, so each time
-/// if it has one.
+/// A `FuturesUnordered` without spurious wake-ups. `FuturesUnordered` wakes its task whenever it has polled all its
+/// futures, which is on every poll if it holds only one.
 pub struct Unordered<F> {
     futures: FuturesUnordered<F>,
     subtask: Subtask,
@@ -89,7 +89,8 @@ impl<F> Default for Unordered<F> {
 }
 
 impl<F> Unordered<F> {
-    /// Adds a future. They are first polled in this order, when this is polled next; nobody is woken for that.
+    /// Adds a future without waking the task. Futures are first polled in the order added, on the next poll of this
+    /// stream.
     pub fn push(&mut self, future: F) {
         self.futures.push(future);
         self.subtask.state.flags.fetch_or(DUE, Ordering::AcqRel);
@@ -138,14 +139,14 @@ pub(crate) mod tests {
             work(&mut Context::from_waker(&Waker::from(self.clone())))
         }
 
-        /// Since it was asked last.
+        /// Returns the number of wake-ups since the last call.
         pub(crate) fn woken(&self) -> usize {
             self.0.swap(0, Ordering::Relaxed)
         }
     }
 
     #[test]
-    fn a_subtask_is_polled_when_it_is_woken_and_again_at_once_if_by_itself() {
+    fn repolls_immediately_after_self_wake() {
         let task = Arc::new(Task::default());
         let mut subtask = Subtask::default();
         let mut waker = None;
@@ -170,7 +171,7 @@ pub(crate) mod tests {
         assert_eq!((task.woken(), polls(0).0), (1, 1));
         waker.wake();
         assert_eq!((task.woken(), polls(usize::MAX).0, task.woken()), (1, ROUNDS_MAX, 1), "others have a turn");
-        assert_eq!(polls(0).0, 1, "and then it goes on");
+        assert_eq!(polls(0).0, 1, "it continues on the next poll");
     }
 
     #[test]

@@ -20,11 +20,11 @@ pub struct Tasks {
     workers: Workers,
     tracker: TaskTracker,
     stop: CancellationToken,
-    /// Says the same without a lock.
-    stops: Arc<AtomicBool>,
+    /// Mirrors `stop`, and can be read without a lock.
+    stops/*=>is_stopping*/: Arc<AtomicBool>,
     failed: CancellationToken,
     retired: CancellationToken,
-    /// Why, as the first who gave up has said.
+    /// The reason given to the first call of `fail`.
     reason: Arc<OnceLock<String>>,
 }
 
@@ -45,22 +45,23 @@ impl Tasks {
         }
     }
 
-    /// The same tasks for work that clients cause: what is spawned through the result runs apart from the core.
+    /// Returns a handle to the same task set that spawns on the client workers.
     pub fn for_clients(&self) -> Tasks {
         self.on(Workers::Clients)
     }
 
-    /// The same tasks: what is spawned through the result runs on these workers.
+    /// Returns a handle to the same task set that spawns on `workers`.
     pub fn on(&self, workers: Workers) -> Tasks {
         Tasks { workers, ..self.clone() }
     }
 
-    /// Does work in which a library spawns tasks of its own: they run on these workers, too.
+    /// Runs `work` in the context of this handle's runtime, so that tasks which a library spawns run on the same
+    /// workers.
     pub async fn adopt<T>(&self, work: impl Future<Output = T>) -> T {
         let runtime = self.host.runtime(self.workers);
         let mut work = pin!(work);
         poll_fn(|cx| {
-            let _there = runtime.enter();
+            let _entered = runtime.enter();
             work.as_mut().poll(cx)
         })
         .await
@@ -71,7 +72,7 @@ impl Tasks {
         self.spawn_on(self.workers, name, task);
     }
 
-    /// The same, on these workers.
+    /// Like `spawn`, on the given workers.
     pub fn spawn_on(&self, workers: Workers, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stop.clone().cancelled_owned();
         let stops = self.stops.clone();
@@ -79,7 +80,7 @@ impl Tasks {
         self.host.spawn(workers, Box::pin(self.tracker.track_future(task)));
     }
 
-    /// Spawns a task without which the node cannot go on: if it ends before `stop`, the node stops.
+    /// Spawns a task that the node cannot run without. If it ends before `stop`, the node stops.
     pub fn spawn_vital(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         let failed = self.failed.clone();
@@ -94,29 +95,29 @@ impl Tasks {
         });
     }
 
-    /// Ends the node: it cannot go on, for a reason that a person has to deal with.
-    pub fn give_up(&self, reason: String) {
+    /// Stops the node with an error that an operator must resolve.
+    pub fn give_up/*=>fail*/(&self, reason: String) {
         let _ = self.reason.set(reason);
         self.failed.cancel();
     }
 
-    /// Ends the node in order: it is not needed any more.
+    /// Shuts the node down gracefully, because it was removed from its cluster.
     pub fn retire(&self) {
         self.retired.cancel();
     }
 
-    /// Resolves when the node is not needed any more.
+    /// Resolves once `retire` is called.
     pub async fn retired(&self) {
         self.retired.cancelled().await;
     }
 
-    /// Resolves when the node cannot go on, and says why: a task gave up, or a vital one ended by itself or by a panic.
+    /// Resolves with the reason once `fail` is called, or a vital task returns or panics.
     pub async fn failed(&self) -> String {
         self.failed.cancelled().await;
         self.reason.get().cloned().unwrap_or_else(|| "a vital task exited; see the log above for its error".to_owned())
     }
 
-    /// Cancelled when the tasks are told to stop.
+    /// Cancelled when `stop` is called.
     pub fn stopping(&self) -> &CancellationToken {
         &self.stop
     }
@@ -138,7 +139,8 @@ impl Tasks {
 }
 
 pin_project_lite::pin_project! {
-    /// A task that ends at the stop. An `async` block would hold it twice, and tasks of requests have kilobytes.
+    /// A task that ends when the node stops. An `async` block would store the future twice, and request futures are
+    /// kilobytes in size.
     struct UntilStop<F> {
         #[pin]
         task: F,
@@ -154,7 +156,7 @@ impl<F: Future<Output = ()>> Future for UntilStop<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        // The waker of a task is always the same: once it waits for the stop, it need not say so with every poll, which
+        // A task's waker never changes, so it is registered with `stopped` only once. Polling `stopped` every time
         // would take a lock that all tasks share.
         let is_due = !std::mem::replace(this.waits, true) || this.stops.load(Ordering::Acquire);
         if is_due && this.stopped.poll(cx).is_ready() {

@@ -1,5 +1,5 @@
-//! A host for unit tests: tokio's current thread, inline blocking work, seeded random numbers, and a file system in
-//! memory that loses, tears, flips and fills as it is told.
+//! A host for unit tests: the current tokio runtime, inline blocking work, seeded random numbers, and an in-memory file
+//! system that can lose, tear and corrupt writes or fill up on demand.
 
 #![allow(clippy::disallowed_methods, reason = "a host spawns the tasks")]
 
@@ -18,10 +18,10 @@ use super::blocking::refuse_outside;
 use super::descriptors::out_of_descriptors;
 use super::{BoxFuture, Connection, Disk, DiskFile, Host, Listener, Open, SocketBuffers, Work, Workers};
 
-/// Sectors of this size are written whole or not at all when the power goes.
+/// On a power loss, each sector of this size is written completely or not at all.
 const SECTOR_BYTES: u64 = 512;
 
-/// A host without network. `abort` panics in the task that called it and is noted.
+/// A host without a network. `abort` records its reason and panics in the calling task.
 pub struct TestHost {
     disk: MemoryDisk,
     rng: Mutex<SeededRng>,
@@ -40,7 +40,7 @@ impl TestHost {
         })
     }
 
-    /// Why the process would have ended, if it would have.
+    /// The reason passed to `abort`, if it was called.
     pub fn aborted(&self) -> Option<String> {
         self.aborted.lock().clone()
     }
@@ -86,7 +86,7 @@ impl Host for TestHost {
             if hang {
                 std::future::pending::<()>().await;
             }
-            // Others run first, as they would while a thread works.
+            // Let other tasks run first, as they would while another thread does the work.
             tokio::task::yield_now().await;
             work();
         })
@@ -100,7 +100,7 @@ impl Host for TestHost {
     }
 }
 
-/// What a crash keeps of what was not synced.
+/// Which unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
     /// Nothing.
@@ -109,7 +109,7 @@ pub enum Crash {
     Some(u64),
 }
 
-/// A file system in memory that keeps what is not synced apart. Clones share it.
+/// An in-memory file system that tracks unsynced changes separately. Clones share it.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
@@ -118,7 +118,7 @@ pub struct MemoryDisk {
 #[derive(Default)]
 struct State {
     inodes: BTreeMap<u64, Inode>,
-    /// What processes see, and what a power loss would leave. `None`: a folder.
+    /// The directory entries that processes see. `durable` has those that survive a power loss. `None` is a directory.
     live: BTreeMap<PathBuf, Option<u64>>,
     durable: BTreeMap<PathBuf, Option<u64>>,
     entries: Vec<EntryChange>,
@@ -130,7 +130,7 @@ struct State {
     syncs: u64,
     evicted: Vec<u64>,
     no_descriptors: bool,
-    /// How often each file is open.
+    /// The number of open handles per inode.
     open: BTreeMap<u64, usize>,
 }
 
@@ -154,7 +154,7 @@ enum EntryChange {
 }
 
 impl EntryChange {
-    fn folder(&self) -> Option<&Path> {
+    fn folder/*=>dir*/(&self) -> Option<&Path> {
         match self {
             EntryChange::Link(path, _) | EntryChange::Unlink(path) | EntryChange::Rename(_, path, _) => path.parent(),
         }
@@ -192,7 +192,8 @@ impl Change {
 }
 
 impl MemoryDisk {
-    /// The power goes: what was not synced is lost, or kept in part. No process may use the disk meanwhile.
+    /// Simulates a power loss, in which unsynced changes are lost or partly kept. No process may use the disk
+    /// meanwhile.
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state.lock();
         let state = &mut *state;
@@ -230,12 +231,12 @@ impl MemoryDisk {
         state.locks.clear();
     }
 
-    /// Flips one bit of a file, on the platter.
-    pub fn flip(&self, path: &Path, byte: u64, bit: u8) {
+    /// Flips one bit of a file, durably.
+    pub fn flip/*=>flip_bit*/(&self, path: &Path, byte: u64, bit: u8) {
         self.corrupt(path, |bytes| bytes[byte as usize] ^= 1 << bit);
     }
 
-    /// Changes a file's bytes behind everyone's back.
+    /// Changes a file's bytes directly and durably.
     pub fn corrupt(&self, path: &Path, change: impl Fn(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         let inode = state.live.get(path).copied().flatten().expect("the file exists");
@@ -262,7 +263,7 @@ impl MemoryDisk {
         self.state.lock().capacity = bytes;
     }
 
-    /// Writes and syncs of files whose path contains `part` fail as a broken disk does; `None`: healed.
+    /// Makes writes and syncs of files whose path contains `part` fail with an I/O error. `None` clears this.
     pub fn set_broken(&self, part: Option<&str>) {
         self.state.lock().broken = part.map(str::to_owned);
     }
@@ -272,19 +273,19 @@ impl MemoryDisk {
         self.state.lock().hang = hang;
     }
 
-    /// Opens find no descriptor.
+    /// Makes opens fail for lack of file descriptors.
     pub fn set_no_descriptors(&self, none: bool) {
         self.state.lock().no_descriptors = none;
     }
 
-    /// Descriptors of files whose names end so.
+    /// The number of open handles of files with this extension.
     pub fn open_files(&self, extension: &str) -> usize {
         let state = self.state.lock();
         let named = |inode: &u64| state.inodes[inode].path.extension().is_some_and(|found| found == extension);
         state.open.iter().filter(|(inode, _)| named(inode)).map(|(_, count)| count).sum()
     }
 
-    /// How often a file was synced.
+    /// The total number of file syncs.
     pub fn syncs(&self) -> u64 {
         self.state.lock().syncs
     }
@@ -338,7 +339,7 @@ impl Disk for MemoryDisk {
             (Some(Some(inode)), _) => inode,
             (None, Open::Read | Open::Write) => return Err(State::missing(path)),
             (None, Open::Create | Open::Replace) => {
-                if path.parent().is_none_or(|folder| state.live.get(folder) != Some(&None)) {
+                if path.parent().is_none_or(|dir| state.live.get(dir) != Some(&None)) {
                     return Err(State::missing(path.parent().unwrap_or(path)));
                 }
                 state.inode_next += 1;
@@ -361,12 +362,12 @@ impl Disk for MemoryDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         refuse_outside("create_dir_all");
         let mut state = self.state.lock();
-        let mut above: Vec<_> = path.ancestors().filter(|folder| !folder.as_os_str().is_empty()).collect();
+        let mut above: Vec<_> = path.ancestors().filter(|dir| !dir.as_os_str().is_empty()).collect();
         above.reverse();
-        for folder in above {
-            if !state.live.contains_key(folder) {
-                state.live.insert(folder.to_owned(), None);
-                state.entries.push(EntryChange::Link(folder.to_owned(), None));
+        for dir in above {
+            if !state.live.contains_key(dir) {
+                state.live.insert(dir.to_owned(), None);
+                state.entries.push(EntryChange::Link(dir.to_owned(), None));
             }
         }
         Ok(())

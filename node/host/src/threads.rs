@@ -1,4 +1,5 @@
-//! The threads of a real node: lanes for what other nodes wait for, and workers for what clients cause.
+//! The threads of a production node: Raft threads (lanes) for work that other nodes wait for, and workers for client
+//! traffic.
 //!
 //! Source: docs/adr/007-threads.md.
 
@@ -12,42 +13,43 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::Workers;
 
-/// A new runtime waits for its workers so many times so long, 5 s or more. Only their names are at stake.
-const WORKERS_LOOKS_MAX: u32 = 50_000;
+/// A new runtime waits for its workers for at most this many pauses, which is 5 s or more. Only the thread names depend
+/// on it.
+const WORKERS_LOOKS_MAX/*=>WORKERS_CHECKS_MAX*/: u32 = 50_000;
 const WORKERS_PAUSE: Duration = Duration::from_micros(100);
 
-/// How many threads a node has of each kind, beside those that wait for files. 0: as many as suit this machine.
+/// The number of threads of each kind, not counting those for blocking work. 0 selects a default for this machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Threads {
-    /// Lanes: each is one thread with a queue and timers of its own.
+    /// Raft threads, each with its own run queue and timers.
     pub lanes: usize,
-    /// Workers for clients: they share their work.
+    /// Client workers, which share their tasks by work stealing.
     pub workers: usize,
 }
 
 impl Threads {
-    /// With a number for each 0.
+    /// Replaces each 0 with the default for this number of CPUs.
     fn for_processors(self, processors: usize) -> Threads {
         let or = |given: usize, default: usize| if given == 0 { default } else { given };
         Threads { lanes: or(self.lanes, processors.div_ceil(2)), workers: or(self.workers, processors) }
     }
 }
 
-/// The runtime of a lane. A commit is a chain of short tasks, each of which wakes the next: on a second thread that would begin
-/// later than on the one that is awake.
+/// Creates the runtime of one Raft thread. It has a single worker, because a commit is a chain of short tasks that each
+/// wake the next, and the thread that is already awake starts that task sooner than a second thread would.
 ///
 /// # Errors
-/// The system gives no more threads.
+/// Fails if the thread cannot be created.
 pub fn lane() -> io::Result<Runtime> {
-    // Not the runtime for a current thread: that makes a system call for each task that another thread wakes, this one only if it
-    // sleeps.
+    // tokio's current-thread runtime makes a system call for each task that another thread wakes. The multi-thread
+    // runtime does so only if its worker is parked.
     runtime("weft-lane", 1)
 }
 
-/// The runtime of a process that is no node.
+/// Creates the runtime of a client process.
 ///
 /// # Errors
-/// The system gives no more threads.
+/// Fails if the threads cannot be created.
 pub fn of_client() -> io::Result<Runtime> {
     runtime("weft-client", processors())
 }
@@ -56,8 +58,8 @@ fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// A runtime whose threads say what they do: its workers have this name, all others are `weft-blocking`. The system keeps 15
-/// characters of a name.
+/// Creates a runtime whose workers are named `workers` and whose other threads are named `weft-blocking`. The system
+/// truncates names to 15 characters.
 fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
     let built = Arc::new(AtomicBool::new(false));
     let is_built = built.clone();
@@ -66,8 +68,8 @@ fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
         name.to_owned()
     };
     let runtime = Builder::new_multi_thread().worker_threads(count).thread_name_fn(name).enable_all().build()?;
-    // tokio queues its workers' loops like any blocking work, for whichever thread comes first. So no other thread may begin until
-    // each worker runs, which it shows by looking for work and finding none.
+    // tokio queues its workers' loops like any blocking work, for whichever thread starts first. So no other thread may
+    // start until every worker is running, which shows when it parks for the first time.
     let metrics = runtime.metrics();
     for _ in 0..WORKERS_LOOKS_MAX {
         if (0..count).all(|worker| metrics.worker_park_count(worker) > 0) {
@@ -81,17 +83,17 @@ fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
 
 /// The runtimes of a node that serves clients.
 ///
-/// One for all would let a flood of clients' work hold up the answers to links' pings, until the others take this node for dead.
-/// Between threads the system's scheduler is fair.
+/// With a single runtime, a flood of client work could delay responses to pings until peers declare this node dead. The
+/// system's scheduler is fair between threads.
 pub(super) struct Runtimes {
     lanes: Vec<Handle>,
     clients: Handle,
 }
 
 impl Runtimes {
-    /// The first lane is the runtime from which this is called.
+    /// Starts the runtimes. The calling runtime becomes the first Raft thread.
     pub(super) fn start(threads: Threads) -> io::Result<Runtimes> {
-        // Their threads end with the process, as the nodes that they serve.
+        // The runtimes are leaked, because they last as long as the process.
         let lasting = |runtime: Runtime| Box::leak(Box::new(runtime)).handle().clone();
         let Threads { lanes, workers } = threads.for_processors(processors());
         let more = (1..lanes).map(|_| lane().map(lasting));
@@ -119,8 +121,8 @@ mod tests {
     use crate::production::Production;
 
     #[test]
-    fn threads_say_what_they_do() {
-        // Which thread comes first is chance.
+    fn threads_are_named_by_role() {
+        // Repeated, because the order in which threads start is random.
         for workers in [1, 3].repeat(100) {
             let runtime = runtime("weft-some", workers).expect("there are threads");
             let name = || std::thread::current().name().map(str::to_owned);
@@ -148,10 +150,10 @@ mod tests {
             let mut threads = Vec::new();
             for workers in [0, 1, 2, 4].map(Workers::Lane).into_iter().chain([Workers::Core, Workers::Clients]) {
                 let tasks = tasks.on(workers);
-                let (tell, told) = tokio::sync::oneshot::channel();
-                tasks.spawn("ours", async move { tell.send(std::thread::current().id()).expect("it is awaited") });
+                let (sender, receiver) = tokio::sync::oneshot::channel();
+                tasks.spawn("ours", async move { sender.send(std::thread::current().id()).expect("it is awaited") });
                 let theirs = tasks.adopt(async { tokio::spawn(async { std::thread::current().id() }).await }).await;
-                threads.push(told.await.expect("it runs"));
+                threads.push(receiver.await.expect("it runs"));
                 assert_eq!(theirs.ok().as_ref(), threads.last(), "{workers:?}");
             }
             assert_eq!((threads[3], threads[4]), (threads[1], threads[0]));

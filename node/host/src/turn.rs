@@ -1,28 +1,28 @@
-//! Doing work one turn later, together with other work.
+//! Defers a task's work by one scheduler turn, so that it can be batched.
 
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-/// Puts off what a task does when it is woken until the tasks that are ready by then have had their turn: what they hand
-/// to it goes out in one write instead of one each.
+/// After a wake-up, delays a task until the other ready tasks have run, so that the data they pass to it leaves in one
+/// write.
 #[derive(Debug, Default)]
 pub struct YieldOnce {
-    /// The task has slept since its last turn.
+    /// Whether the task has been idle since it last ran.
     slept: bool,
 }
 
 impl YieldOnce {
-    /// `Pending` once after each sleep, if it `wants` to wait for others; the task is polled again by itself.
+    /// Returns `Pending` once after each idle period, if `wants` is set. The task is then polled again automatically.
     pub fn poll(&mut self, cx: &mut Context<'_>, wants: bool) -> Poll<()> {
         if std::mem::take(&mut self.slept) && wants {
-            // Polled once, it asks the runtime for another turn.
+            // Polling `yield_now` once schedules another poll of the task.
             ready!(pin!(tokio::task::yield_now()).poll(cx));
         }
         Poll::Ready(())
     }
 
-    /// The task goes to sleep now.
-    pub fn sleeps(&mut self) {
+    /// Records that the task is becoming idle.
+    pub fn sleeps/*=>mark_idle*/(&mut self) {
         self.slept = true;
     }
 }

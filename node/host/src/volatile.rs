@@ -1,4 +1,5 @@
-//! Files that go with their process: nothing is synced. With many small files that takes most of the time, above all at a stop.
+//! A disk for temporary data, which never syncs. With many small files, syncing takes most of the time, especially at
+//! shutdown.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use super::disk::OsDisk;
 use super::{Disk, DiskFile, Open};
 
-/// The operating system's file system, for what need not survive.
+/// The operating system's file system without syncs, for data that need not survive a crash.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VolatileDisk;
 
@@ -91,14 +92,14 @@ mod tests {
 
     #[test]
     fn files_are_those_of_the_system_and_nothing_is_synced() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("file");
         let file = VolatileDisk.open(&path, Open::Create).expect("it is made");
         file.write_at(b"tea", 0).expect("it is written");
         file.sync_data().expect("nothing is done");
         let read = OsDisk.open(&path, Open::Read).expect("it is there").read_exact_at(3, 0);
         assert_eq!(&read.expect("3 bytes")[..], b"tea");
-        let gone = folder.path().join("gone");
-        assert!(OsDisk.sync_dir(&gone).is_err() && VolatileDisk.sync_dir(&gone).is_ok(), "it does not even look");
+        let gone = dir.path().join("gone");
+        assert!(OsDisk.sync_dir(&gone).is_err() && VolatileDisk.sync_dir(&gone).is_ok(), "sync_dir does not access the path");
     }
 }
