@@ -1,8 +1,8 @@
-//! Access that is enforced: each door wants to know who asks, roles bound what a token's holder may do, and what is open ends when the
-//! token is revoked at another node, or comes to its end.
+//! Access control: every listener requires authentication, roles limit what a token's holder may do, and open streams
+//! end when the token expires or is revoked at another node.
 
 mod certificates;
-mod doors;
+mod doors/*=>operations*/;
 mod identity;
 mod instances;
 mod jwt;
@@ -10,7 +10,7 @@ mod kafka;
 mod login;
 mod matrix;
 mod table;
-mod visit;
+mod visit/*=>probe*/;
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -28,21 +28,21 @@ use self::visit::{Ports, Shown, Visit};
 use crate::frame;
 use crate::report::Report;
 
-/// What is waited for at most.
+/// The longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The documented time within which a revoked or expired credential stops working, also on open streams.
 const REVOCATION_MAX: Duration = Duration::from_secs(1);
-/// For how long a token is good that is to end: what begins with it has begun by then, also on a slow machine.
+/// The lifetime of a token that must expire during use. It lets all streams open first, even on a slow machine.
 const TTL: Duration = Duration::from_secs(15);
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// The nodes let everybody do everything.
+    /// The nodes do not enforce access control.
     Open,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
 /// Runs the check.
@@ -55,10 +55,10 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn start(args: &Args, report: &mut Report) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-access-").context("make a folder for tokens")?;
+    let folder = TempDir::with_prefix("weft-e2e-access-").context("create a directory for tokens")?;
     let file = folder.path().join("admin.token");
     std::fs::write(&file, weft(&["token", "generate"])?).context("write a token")?;
-    let admin = file.to_str().context("a folder with a plain name")?;
+    let admin = file.to_str().context("the path is not UTF-8")?;
     let mode = if args.how.is_some() { "off" } else { "enforce" };
     let mut provider = jwt::Provider::new(folder.path())?;
     let variables = [
@@ -73,15 +73,15 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let cluster = Cluster::start_with(3, &variables).await?;
     let check = async |cluster: &mut Cluster, report: &mut Report| {
         let nodes = cluster.addresses();
-        let ask = |args: &[&str]| weft(&[&["--server", &nodes[0], "--token-file", admin], args].concat());
+        let cli = |args: &[&str]| weft(&[&["--server", &nodes[0], "--token-file", admin], args].concat());
         for topic in ["orders", "salaries"].into_iter().chain(doors::TOPICS) {
-            ask(&["topic", "create", topic])?;
+            cli(&["topic", "create", topic])?;
         }
-        ask(&["topic", "create", doors::KEYED, "--compacted"])?;
-        ask(&["publish", doors::KEYED, "--key", "k", "--data", "v"])?;
-        ask(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
-        let token = ask(&["token", "create", "cart", "--role", "reader"])?.trim().to_owned();
-        refused_tokens_change_nothing(&ask, report)?;
+        cli(&["topic", "create", doors::KEYED, "--compacted"])?;
+        cli(&["publish", doors::KEYED, "--key", "k", "--data", "v"])?;
+        cli(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
+        let token = cli(&["token", "create", "cart", "--role", "reader"])?.trim().to_owned();
+        refused_tokens_change_nothing(&cli, report)?;
         known_everywhere(&nodes, &token).await?;
         by_command_line(&nodes[1], &token, report);
         login::check(&nodes[1], &token)?;
@@ -90,34 +90,35 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         by_console(&cluster.admin_addresses()[1], &token, report).await?;
         let took = revoked(&nodes, &token, admin).await?;
         report.within("revoked_s", took, REVOCATION_MAX);
-        let instances = Instances::start(&ask).await?;
+        let instances = Instances::start(&cli).await?;
         weft(&["--server", &nodes[1], "--token-file", admin, "grant", "add", "admin", certificates::HOLDER])?;
         at_an_edge(cluster, admin, &instances, report).await?;
-        identity::handlers(&ask, &instances).await?;
+        identity::handlers(&cli, &instances).await?;
         let administrator = Shown::Token(std::fs::read_to_string(admin)?.trim().to_owned());
         let visit = Visit::new(&Ports::of(cluster, 0), administrator, &instances.served);
-        identity::client_certificate(&ask, &authorities.own, visit).await?;
-        // All three wait until a token or a certificate has come to its end.
+        identity::client_certificate(&cli, &authorities.own, visit).await?;
+        // Run these three concurrently, because each waits for a token or a certificate to expire.
         let certified = certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served);
         let certified = tokio::spawn(certified);
         let (took, checked) =
-            tokio::join!(Box::pin(ended(&nodes, admin)), Box::pin(jwt::check(&mut provider, cluster, &ask, report)));
+            tokio::join!(Box::pin(ended(&nodes, admin)), Box::pin(jwt::check(&mut provider, cluster, &cli, report)));
         report.within("ended_s", took?, REVOCATION_MAX);
         checked?;
         let (table, took) = certified.await??;
         table.end("certificates", report);
         report.within("certificate_ended_s", took, REVOCATION_MAX);
-        audited(&ask, &token).await?;
-        bounded(ask)?;
-        crowded(&nodes[0], admin, &ask).await?;
-        filled(ask)?;
+        audited(&cli, &token).await?;
+        bounded(cli)?;
+        crowded(&nodes[0], admin, &cli).await?;
+        filled(cli)?;
         no_token_is_logged(cluster)
     };
     frame::on(cluster, args.keep, report, check).await;
     Ok(())
 }
 
-/// Of all that were shown, good or not: tokens of the cluster have a secret of 64 digits, and the parts of a JWT begin alike.
+/// Checks that no token, valid or not, appears in a log. Weft's tokens have a secret of 64 hex digits, and JWTs begin
+/// with `eyJ`.
 fn no_token_is_logged(cluster: &Cluster) -> Result<()> {
     let is_secret = |word: &str| word.len() >= 64 && word.chars().all(|letter| letter.is_ascii_hexdigit());
     let has_token = |line: &&str| line.contains("eyJ") || line.split(|it: char| !it.is_alphanumeric()).any(is_secret);
@@ -129,7 +130,8 @@ fn no_token_is_logged(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// An edge node has all doors and holds nothing. It is the last to hear of a revocation: from the node that it follows.
+/// Runs the matrix at an edge node. It has all listeners but no replicas, and learns of a revocation last, from the
+/// node that it follows.
 async fn at_an_edge(cluster: &mut Cluster, admin: &str, instances: &Instances, report: &mut Report) -> Result<()> {
     cluster.add_edge().await.context("an edge node joins")?;
     let nodes = cluster.addresses();
@@ -145,11 +147,11 @@ async fn at_an_edge(cluster: &mut Cluster, admin: &str, instances: &Instances, r
     matrix::quota(cluster, edge, &here.access(), instances).await?;
     let members = elsewhere.cluster().members().await?;
     let member = members.iter().find(|member| member.client_address == nodes[edge]).context("it is a member")?;
-    ensure!(!member.voter && member.replicas == 0, "an edge node holds something: {member:?}");
+    ensure!(!member.voter && member.replicas == 0, "an edge node has a replica or a vote: {member:?}");
     Ok(())
 }
 
-/// A new token is at all nodes within moments.
+/// Checks that every node accepts a new token.
 async fn known_everywhere(nodes: &[String], token: &str) -> Result<()> {
     for node in nodes {
         let client = Client::builder().servers([node]).token(Token::new(token)?).timeout(TIMEOUT);
@@ -158,18 +160,18 @@ async fn known_everywhere(nodes: &[String], token: &str) -> Result<()> {
     Ok(())
 }
 
-/// Notes a failure unless something is refused with these words.
-fn refused(report: &mut Report, what: &str, outcome: Result<String>, words: &str) {
-    let said = outcome.err().map(|error| format!("{error:#}"));
-    report.check(said.as_ref().is_some_and(|said| said.contains(words)), || format!("{what}: {said:?}"));
+/// Reports a failure unless `outcome` is an error that contains `words`.
+fn refused/*=>expect_rejected*/(report: &mut Report, case: &str, outcome: Result<String>, words: &str) {
+    let message = outcome.err().map(|error| format!("{error:#}"));
+    report.check(message.as_ref().is_some_and(|message| message.contains(words)), || format!("{case}: {message:?}"));
 }
 
-fn refused_tokens_change_nothing(ask: &impl Fn(&[&str]) -> Result<String>, report: &mut Report) -> Result<()> {
-    let lists = || anyhow::Ok((ask(&["grant", "list"])?, ask(&["token", "list"])?));
+fn refused_tokens_change_nothing(cli: &impl Fn(&[&str]) -> Result<String>, report: &mut Report) -> Result<()> {
+    let lists = || anyhow::Ok((cli(&["grant", "list"])?, cli(&["token", "list"])?));
     let before = lists()?;
     let create = ["token", "create", "cart", "--role", "reader", "--role", "admin"];
     for (wrong, words) in [(["--role", "nosuch"], "there is no role"), (["--group", "node:n1"], "is not allowed")] {
-        refused(report, "a token with a wrong name in it", ask(&[&create[..], &wrong].concat()), words);
+        refused(report, "a token with a wrong name in it", cli(&[&create[..], &wrong].concat()), words);
         let after = lists()?;
         report.check(after == before, || format!("a token with {wrong:?} has left {after:?}"));
     }
@@ -177,20 +179,20 @@ fn refused_tokens_change_nothing(ask: &impl Fn(&[&str]) -> Result<String>, repor
 }
 
 fn by_command_line(node: &str, token: &str, report: &mut Report) {
-    let ask = |args: &[&str]| weft(&[&["--server", node], args].concat());
+    let cli = |args: &[&str]| weft(&[&["--server", node], args].concat());
     let publish = ["publish", "orders", "--data", "x"];
-    refused(report, "a publish of nobody", ask(&publish), "send a token");
-    refused(report, "a publish of a reader", ask(&[&["--token", token], &publish[..]].concat()), "may not publish to");
+    refused(report, "a publish of nobody", cli(&publish), "send a token");
+    refused(report, "a publish of a reader", cli(&[&["--token", token], &publish[..]].concat()), "may not publish to");
     let other = ["--token", token, "subscribe", "salaries", "--from", "earliest", "--until-end"];
-    refused(report, "a look at another topic", ask(&other), "may not subscribe to");
+    refused(report, "a subscription to another topic", cli(&other), "may not subscribe to");
     refused(
         report,
         "a token made by a reader",
-        ask(&["--token", token, "token", "create", "me"]),
+        cli(&["--token", token, "token", "create", "me"]),
         "may not administer",
     );
-    let listed = ask(&["--token", token, "topic", "list"]);
-    report.check(listed.is_ok(), || format!("who has a role may look: {listed:?}"));
+    let listed = cli(&["--token", token, "topic", "list"]);
+    report.check(listed.is_ok(), || format!("any role may list topics: {listed:?}"));
 }
 
 async fn by_http(node: &str, token: &str, report: &mut Report) -> Result<()> {
@@ -210,7 +212,7 @@ async fn by_http(node: &str, token: &str, report: &mut Report) -> Result<()> {
             format!("{method} {path} HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: 0\r\n{header}\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut head = [0; 12];
-        timeout(TIMEOUT, stream.read_exact(&mut head)).await.context("no answer")??;
+        timeout(TIMEOUT, stream.read_exact(&mut head)).await.context("no response")??;
         let head = String::from_utf8_lossy(&head);
         report.check(head.ends_with(status), || format!("{method} {path} with {header:?}: {head}, not {status}"));
     }
@@ -220,30 +222,30 @@ async fn by_http(node: &str, token: &str, report: &mut Report) -> Result<()> {
 fn by_thrift(address: &str, token: &str, folder: &Path, report: &mut Report) -> Result<()> {
     let idl = folder.join("weft.thrift");
     std::fs::write(&idl, weft(&["thrift", "idl"])?).context("write the IDL")?;
-    let idl = idl.to_str().context("a folder with a plain name")?;
-    let ask =
+    let idl = idl.to_str().context("the path is not UTF-8")?;
+    let cli =
         |more: &[&str]| weft(&[&["thrift", "call", "Weft", "ping", "--idl", idl, "--address", address], more].concat());
-    refused(report, "a Thrift call of nobody", ask(&[]), "authentication is required");
-    let pinged = ask(&["--token", token]);
+    refused(report, "an unauthenticated Thrift call", cli(&[]), "authentication is required");
+    let pinged = cli(&["--token", token]);
     report.check(pinged.is_ok(), || format!("a Thrift call with a token: {pinged:?}"));
     Ok(())
 }
 
-/// A person signs in to the console with a token, and sees and does what it may.
+/// A user who signs in to the console with a token has exactly that token's permissions.
 async fn by_console(node: &str, token: &str, report: &mut Report) -> Result<()> {
-    let ask = async |method: &str, path: &str, cookie: &str, form: String| -> Result<String> {
+    let request = async |method: &str, path: &str, cookie: &str, form: String| -> Result<String> {
         let mut stream = TcpStream::connect(node).await?;
         let host = format!("host: {node}\r\norigin: http://{node}");
         let length = form.len();
         let head = format!("{host}\r\ncookie: {cookie}\r\nconnection: close\r\ncontent-length: {length}");
         stream.write_all(format!("{method} /console{path} HTTP/1.1\r\n{head}\r\n\r\n{form}").as_bytes()).await?;
         let mut answer = String::new();
-        timeout(TIMEOUT, stream.read_to_string(&mut answer)).await.context("no answer")??;
+        timeout(TIMEOUT, stream.read_to_string(&mut answer)).await.context("no response")??;
         Ok(answer)
     };
-    let signed = ask("POST", "/sign-in", "", format!("token={token}")).await?;
+    let signed = request("POST", "/sign-in", "", format!("token={token}")).await?;
     let cookie = signed.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
-    let cookie = cookie.with_context(|| format!("no cookie came of a token: {signed}"))?;
+    let cookie = cookie.with_context(|| format!("signing in set no cookie: {signed}"))?;
     for (method, path, cookie, status, part) in [
         ("GET", "/topics", "", "401", "Sign in"),
         ("GET", "/topics", cookie, "200", "salaries"),
@@ -252,15 +254,15 @@ async fn by_console(node: &str, token: &str, report: &mut Report) -> Result<()> 
         ("POST", "/topics/orders/publish", cookie, "403", "may not publish to"),
     ] {
         let form = if method == "POST" { "data=x" } else { "" };
-        let answer = ask(method, path, cookie, form.to_owned()).await?;
-        let fits = answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(part);
-        report.check(fits, || format!("{method} /console{path} is not {status} with {part:?}: {answer}"));
+        let answer = request(method, path, cookie, form.to_owned()).await?;
+        let is_expected = answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(part);
+        report.check(is_expected, || format!("{method} /console{path} is not {status} with {part:?}: {answer}"));
     }
     Ok(())
 }
 
-/// How long an observer at one node goes on after its token was revoked at another.
-async fn revoked(nodes: &[String], token: &str, admin: &str) -> Result<Duration> {
+/// Returns how long an observer on one node stays open after its token is revoked on another.
+async fn revoked/*=>revocation_delay*/(nodes: &[String], token: &str, admin: &str) -> Result<Duration> {
     let reader = Client::builder().servers([&nodes[2]]).token(Token::new(token)?).connect().await?;
     let mut observer = reader.subscriber("orders").start(StartAt::Earliest).observe().await.context("observe")?;
     let writer = Client::builder().servers([&nodes[0]]).token(Token::read(admin)?).connect().await?;
@@ -269,15 +271,15 @@ async fn revoked(nodes: &[String], token: &str, admin: &str) -> Result<Duration>
     let id = token.split('_').nth(1).context("a token has an id")?;
     writer.access().revoke_token(id, false).await.context("revoke the token")?;
     let since = Instant::now();
-    let ended = timeout(TIMEOUT, observer.next()).await.context("the observer goes on")?;
+    let ended = timeout(TIMEOUT, observer.next()).await.context("the observer stays open")?;
     let took = since.elapsed();
     let code = ended.err().map(|error| error.code());
     ensure!(code == Some(ErrorCode::Unauthenticated), "the observer ended with {code:?}");
     Ok(took)
 }
 
-/// What was refused and what was changed is in the audit's topic, and no token. Not even an administrator adds to it.
-async fn audited(ask: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Result<()> {
+/// The audit topic records denials and changes, but no tokens. Not even an administrator can publish to it.
+async fn audited(cli: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Result<()> {
     let since = Instant::now();
     let wanted = [
         r#""who":"cart","from":"127.0.0.1:"#,
@@ -288,7 +290,7 @@ async fn audited(ask: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Resul
     ];
     loop {
         let events =
-            ask(&["subscribe", "weft.audit", "--from", "earliest", "--until-end", "--raw"]).unwrap_or_default();
+            cli(&["subscribe", "weft.audit", "--from", "earliest", "--until-end", "--raw"]).unwrap_or_default();
         let secret = token.rsplit('_').next().context("a token has a secret")?;
         ensure!(!events.contains(secret) && !events.contains("eyJ"), "a token is in the audit: {events}");
         let missing: Vec<_> = wanted.iter().filter(|part| !events.contains(**part)).collect();
@@ -298,28 +300,28 @@ async fn audited(ask: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Resul
         ensure!(since.elapsed() < TIMEOUT, "the audit has no {missing:?}: {events}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let forged = ask(&["publish", "weft.audit", "--data", "{}"]).err().context("the audit is forged")?.to_string();
+    let forged = cli(&["publish", "weft.audit", "--data", "{}"]).err().context("the audit is forged")?.to_string();
     ensure!(forged.contains("only nodes may publish to it"), "a publish to the audit is refused with {forged}");
     Ok(())
 }
 
-/// A namespace gets no more topics than its quota allows, and publishes into it wait; who would wait for too long is told why.
-fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
-    ask(&["namespace", "quota", "set", "shop", "--topics", "1", "--publish-bytes", "8kB/s"])?;
-    ask(&["--namespace", "shop", "topic", "create", "carts"])?;
-    let second = ask(&["--namespace", "shop", "topic", "create", "stock"]);
+/// The topic quota rejects further topics. The publish quota delays publishes, and rejects those that would time out.
+fn bounded/*=>topic_and_publish_quotas*/(cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
+    cli(&["namespace", "quota", "set", "shop", "--topics", "1", "--publish-bytes", "8kB/s"])?;
+    cli(&["--namespace", "shop", "topic", "create", "carts"])?;
+    let second = cli(&["--namespace", "shop", "topic", "create", "stock"]);
     let second = second.err().context("a second topic is made")?.to_string();
     ensure!(second.contains("topic quota of 1"), "a second topic is refused with {second}");
     let large = "x".repeat(20_000);
     let since = Instant::now();
     for _ in 0..3 {
-        ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
+        cli(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
     }
     // The third event waits until the first two are paid for, less the burst of one second.
     ensure!(since.elapsed() >= Duration::from_secs(1), "60 kB went through in {:?}", since.elapsed());
-    ask(&["namespace", "quota", "set", "shop", "--publish-bytes", "250B/s"])?;
-    ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
-    let refused = ask(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", "5s"]);
+    cli(&["namespace", "quota", "set", "shop", "--publish-bytes", "250B/s"])?;
+    cli(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
+    let refused = cli(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", "5s"]);
     let refused = refused.err().context("an event goes through a quota that is used up for a minute")?.to_string();
     ensure!(
         refused.contains("namespace shop has used up its quota of 250 published bytes"),
@@ -328,25 +330,25 @@ fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     Ok(())
 }
 
-/// A namespace gets no more connections than its quota allows, and another one once one of them ends.
-async fn crowded(node: &str, admin: &str, ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
-    ask(&["namespace", "quota", "set", "shop", "--connections", "1"])?;
+/// The connection quota rejects further connections until one closes.
+async fn crowded/*=>connection_quota*/(node: &str, admin: &str, cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
+    cli(&["namespace", "quota", "set", "shop", "--connections", "1"])?;
     let client = Client::builder().servers([node]).namespace("shop").token(Token::read(admin)?).connect().await?;
     client
         .publish("carts", vec![event("k", "v")], Ack::Committed)
         .await
         .context("publish over the first connection")?;
-    let publish = |timeout| ask(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", timeout]);
-    let refused = publish("5s").err().context("a second connection is taken")?.to_string();
+    let publish = |timeout| cli(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", timeout]);
+    let refused = publish("5s").err().context("a second connection is accepted")?.to_string();
     ensure!(refused.contains("connection quota of 1"), "the second one: {refused}");
     drop(client);
     publish("30s").context("publish once the first connection has ended").map(drop)
 }
 
-/// A namespace that stores more than its quota allows takes no more events, until a topic of it is deleted.
-fn filled(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
-    ask(&["namespace", "quota", "set", "shop", "--stored-bytes", "10kB"])?;
-    let publish = |timeout| ask(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", timeout]);
+/// A namespace over its storage quota rejects events until one of its topics is deleted.
+fn filled/*=>storage_quota*/(cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
+    cli(&["namespace", "quota", "set", "shop", "--stored-bytes", "10kB"])?;
+    let publish = |timeout| cli(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", timeout]);
     let since = Instant::now();
     let refused = loop {
         match publish("3s") {
@@ -355,26 +357,27 @@ fn filled(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
         }
     };
     ensure!(refused.contains("storage quota of 10000"), "it is refused with {refused}");
-    ask(&["--namespace", "shop", "topic", "delete", "carts", "--yes"])?;
-    ask(&["--namespace", "shop", "topic", "create", "carts"])?;
-    publish("60s").context("publish once there is room").map(drop)
+    cli(&["--namespace", "shop", "topic", "delete", "carts", "--yes"])?;
+    cli(&["--namespace", "shop", "topic", "create", "carts"])?;
+    publish("60s").context("publish once space is free").map(drop)
 }
 
-/// How long after its end a token has kept an observer open; it is refused then at every node.
-async fn ended(nodes: &[String], admin: &str) -> Result<Duration> {
+/// Returns how long an observer stayed open after its token expired, and checks that another node then rejects the
+/// token.
+async fn ended/*=>expiry_delay*/(nodes: &[String], admin: &str) -> Result<Duration> {
     let administrator = Client::builder().servers([&nodes[0]]).token(Token::read(admin)?).connect().await?;
     administrator.access().grant("reader", "ci").await.context("grant a role")?;
     let earliest = SystemTime::now() + TTL - Duration::from_millis(1);
     let made = administrator.access().create_token("ci", Vec::new(), Some(TTL)).await;
-    let made = made.context("make a token that ends")?;
+    let made = made.context("create an expiring token")?;
     let expires_ms = made.token.context("the response describes the token")?.expires_ms;
     let expiry = UNIX_EPOCH + Duration::from_millis(expires_ms.try_into()?);
     ensure!((earliest..SystemTime::now() + TTL).contains(&expiry), "a token of {TTL:?} expires at {expires_ms}");
     let text = made.text;
     let took = outlived(nodes, &text, expiry).await?;
     let refused = weft(&["--server", &nodes[1], "--token", &text, "topic", "list"]);
-    let refused = refused.err().context("a token that has ended is taken")?.to_string();
-    ensure!(refused.contains("expired at 2"), "a token that has ended is refused with {refused}");
+    let refused = refused.err().context("an expired token is accepted")?.to_string();
+    ensure!(refused.contains("expired at 2"), "an expired token is refused with {refused}");
     Ok(took)
 }
 
@@ -386,7 +389,7 @@ async fn outlived(nodes: &[String], token: &str, expiry: SystemTime) -> Result<D
     // In its own task, because other checks block this one while they run commands.
     let closed = tokio::spawn(async move { (timeout(TIMEOUT, observer.next()).await, SystemTime::now()) });
     let (over, closed_at) = closed.await?;
-    let over = over.context("the observer goes on")?.err().context("an event that nobody has published")?;
+    let over = over.context("the observer stays open")?.err().context("an unexpected event")?;
     ensure!(over.code() == ErrorCode::Unauthenticated, "the observer ended with {over}");
     closed_at.duration_since(expiry).context("the observer was closed before its token expired")
 }

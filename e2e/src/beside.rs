@@ -1,4 +1,4 @@
-//! The frame of checks in which Python's gRPC programs run beside three nodes.
+//! The harness for checks that run Python's gRPC programs against three nodes.
 
 use std::path::Path;
 
@@ -11,11 +11,11 @@ use crate::frame;
 use crate::python::Python;
 use crate::report::Report;
 
-/// A node that stops may take longer than others where the machine has much to do: no client of it may see an error.
-pub(crate) const STOPS_LATE: [(&str, &str); 1] = [("WEFT_NODE__STOP_TIMEOUT", "60s")];
+/// Gives a node more time to shut down, so that its clients see no errors even on a loaded machine.
+pub(crate) const STOPS_LATE/*=>LONG_STOP_TIMEOUT*/: [(&str, &str); 1] = [("WEFT_NODE__STOP_TIMEOUT", "60s")];
 
-/// Runs the check `name`, spoiled if `how` says so, and reports. The folders of nodes and programs stay with `keep`, and
-/// when it fails.
+/// Runs the check `name` on three nodes, with the injected fault `how`, and returns its report. The directories of
+/// nodes and programs are kept if `keep` is set or the check fails.
 pub(crate) async fn python(
     name: &'static str,
     how: Option<impl std::fmt::Debug>,
@@ -25,7 +25,7 @@ pub(crate) async fn python(
     python_on(|| Cluster::start(3), name, how, keep, check).await
 }
 
-/// The same on the cluster that `start` makes.
+/// Like [`python`], on the cluster that `start` creates.
 pub(crate) async fn python_on(
     start: impl AsyncFnOnce() -> Result<Cluster>,
     name: &'static str,
@@ -48,25 +48,25 @@ async fn run(
     report: &mut Report,
 ) -> Result<()> {
     let Some(python) = find_python(report)? else { return Ok(()) };
-    let folder = TempDir::with_prefix(format!("weft-e2e-{name}-")).context("make a folder for the servers")?;
+    let folder = TempDir::with_prefix(format!("weft-e2e-{name}-")).context("create a directory for the servers")?;
     let check = async |cluster: &mut Cluster, report: &mut Report| check(&python, folder.path(), cluster, report).await;
     frame::on(start().await?, keep, report, check).await;
     if keep || !report.passed() {
-        eprintln!("the servers' notes and logs stay in {}", folder.keep().display());
+        eprintln!("the servers' records and logs are kept in {}", folder.keep().display());
     }
     Ok(())
 }
 
-/// A Python that has what the programs need; without one the check is skipped.
+/// Returns a Python with the programs' dependencies. If there is none, marks the check as skipped.
 ///
 /// # Errors
-/// Where nothing may be missing, a check that cannot run has failed.
+/// In CI, a missing Python fails the check.
 pub(crate) fn find_python(report: &mut Report) -> Result<Option<Python>> {
     match Python::find() {
         Ok(python) => Ok(Some(python)),
         Err(error) if in_ci() => Err(error),
         Err(error) => {
-            report.skip(&format!("there is no Python with gRPC, and none can be made: {error:#}"));
+            report.skip(&format!("there is no Python with gRPC, and none can be installed: {error:#}"));
             Ok(None)
         }
     }

@@ -15,27 +15,28 @@ pub use crate::ports::free_ports;
 
 /// How long a cluster may take to become healthy.
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
-/// Has each node write out 68 MiB before it is up, where it is 320 by default. Whoever copies folders, or has them read as a whole,
-/// waits less, too.
-pub const SMALL_FOLDERS: [(&str, &str); 2] =
+/// Makes each node preallocate 68 MiB at startup instead of the default 320. That also speeds up checks that copy or
+/// read whole data directories.
+pub const SMALL_FOLDERS/*=>SMALL_DATA_DIRS*/: [(&str, &str); 2] =
     [("WEFT_STORAGE__JOURNAL_SLOT_BYTES", "16 MiB"), ("WEFT_STORAGE__BALLAST_BYTES", "4 MiB")];
 
 /// Gives each node a Kafka listener, as does any other `WEFT_KAFKA__` variable.
 pub const KAFKA_LISTENER: (&str, &str) = ("WEFT_KAFKA__NAMESPACE", "default");
 
-/// The processes and their folders; dropped, all are killed and, unless kept, the folders removed.
+/// The node processes and their directories. Dropping it kills the nodes, and removes the directories unless `keep` was
+/// called.
 pub struct Cluster {
     nodes: Vec<Node>,
-    /// How many nodes found the cluster; those after them join it.
-    founders: usize,
+    /// The number of nodes that bootstrap the cluster. Later ones join it.
+    founders/*=>bootstrap_nodes*/: usize,
     dir: TempDir,
-    /// Variables that the nodes are started with.
+    /// The nodes' environment variables.
     variables: Vec<(String, String)>,
-    /// The nodes' data folders, where they are not in `dir`.
-    folders: Vec<PathBuf>,
-    /// A command that is given a node's program with its arguments, and becomes the node; empty: there is none.
+    /// The data directories of the first nodes, if they are not in `dir`.
+    folders/*=>data_dirs*/: Vec<PathBuf>,
+    /// A command that receives a node's command line and executes it. Empty for none.
     wrapper: Vec<String>,
-    /// The `weft` of another version that nodes are started with, in place of the one beside this executable.
+    /// A `weft` of another version to start nodes with, instead of the one beside this executable.
     other: Option<PathBuf>,
     /// One per node if the nodes reach each other through relays, otherwise empty.
     relays: Vec<RelayedPeer>,
@@ -50,7 +51,7 @@ pub struct RelayedPeer {
     pub relay: String,
 }
 
-/// One node: what it takes to start it, again and again.
+/// One node's addresses, which stay the same across restarts, and its process.
 struct Node {
     name: String,
     listen: String,
@@ -63,33 +64,34 @@ struct Node {
 }
 
 impl Cluster {
-    /// Makes a CA and `count` nodes with small folders, starts them and waits until the cluster is healthy.
+    /// Creates a CA and `count` nodes with small data directories, starts them, and waits until the cluster is healthy.
     pub async fn start(count: usize) -> Result<Cluster> {
         Cluster::start_with(count, &SMALL_FOLDERS).await
     }
 
-    /// The same, the nodes with these `WEFT_*` variables and no others.
+    /// Like `start`, but with only these `WEFT_*` environment variables.
     pub async fn start_with(count: usize, variables: &[(&str, &str)]) -> Result<Cluster> {
         Cluster::start_at(count, variables, &[]).await
     }
 
-    /// The same, each node with at most so many descriptors.
+    /// Like `start_with`, and limits each node to `descriptors` file descriptors.
     pub async fn start_bounded(count: usize, variables: &[(&str, &str)], descriptors: u32) -> Result<Cluster> {
         let bound = format!("ulimit -n {descriptors}; exec \"$0\" \"$@\"");
         Cluster::start_wrapped(count, variables, &["sh", "-c", &bound]).await
     }
 
-    /// The same, each node by way of a command. That has to become the node, so that the process id is the node's.
+    /// Like `start_with`, but starts each node through `wrapper`. It must `exec` the node, so that the process ID is
+    /// the node's.
     pub async fn start_wrapped(count: usize, variables: &[(&str, &str)], wrapper: &[&str]) -> Result<Cluster> {
         Cluster::start_as(count, variables, &[], wrapper, None).await
     }
 
-    /// The same, the first nodes with these data folders.
+    /// Like `start_with`, with these data directories for the first nodes.
     pub async fn start_at(count: usize, variables: &[(&str, &str)], folders: &[PathBuf]) -> Result<Cluster> {
         Cluster::start_as(count, variables, folders, &[], None).await
     }
 
-    /// The same with the `weft` of another version.
+    /// Like `start_with`, with the `weft` of another version.
     pub async fn start_other(count: usize, variables: &[(&str, &str)], other: &Path) -> Result<Cluster> {
         Cluster::start_as(count, variables, &[], &[], Some(other)).await
     }
@@ -111,7 +113,7 @@ impl Cluster {
         other: Option<&Path>,
     ) -> Result<Cluster> {
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let dir = TempDir::with_prefix("weft-e2e-").context("make a folder for the nodes")?;
+        let dir = TempDir::with_prefix("weft-e2e-").context("create a directory for the nodes")?;
         let folders = folders.to_vec();
         let other = other.map(Path::to_owned);
         let wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
@@ -122,18 +124,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Has nodes be of another version when they are started next, or, with `None`, of this one.
+    /// Selects the executable for nodes that start from now on. `None` is the current version.
     pub fn change_version(&mut self, other: Option<&Path>) {
         self.other = other.map(Path::to_owned);
     }
 
-    /// Starts so many more nodes, and waits until the cluster is healthy.
+    /// Starts `count` more nodes, and waits until the cluster is healthy.
     pub async fn grow(&mut self, count: usize) -> Result<()> {
         self.add(count)?;
         self.wait_healthy(HEALTHY_MAX).await
     }
 
-    /// Starts so many more nodes.
+    /// Starts `count` more nodes without waiting.
     pub fn add(&mut self, count: usize) -> Result<()> {
         self.add_as(count, false)
     }
@@ -162,12 +164,12 @@ impl Cluster {
         (before..before + count).try_for_each(|index| self.start_node(index))
     }
 
-    /// The folder of the CA and of the nodes' certificates.
+    /// Returns the directory of the CA and the nodes' certificates.
     pub fn ca(&self) -> Result<String> {
-        Ok(self.dir.path().join("ca").to_str().context("a folder with a plain name")?.to_owned())
+        Ok(self.dir.path().join("ca").to_str().context("the path is not UTF-8")?.to_owned())
     }
 
-    /// The authority of the certificates that nodes show.
+    /// Returns the path of the CA certificate for the nodes' certificates.
     pub fn ca_file(&self) -> Result<String> {
         Ok(format!("{}/ca.pem", self.ca()?))
     }
@@ -196,7 +198,7 @@ impl Cluster {
         let peer_listen = relayed.map_or(&node.peer, |relayed| &relayed.listen);
         command.args(["--listen", &node.listen, "--peer-listen", peer_listen, "--admin-listen", &node.admin]);
         command.envs(relayed.map(|relayed| ("WEFT_NODE__PEER_ADVERTISE", &relayed.relay)));
-        // Other versions may not know it.
+        // Other versions may not have the Thrift listener.
         if self.other.is_none() {
             command.args(["--set", &format!("thrift.listen={}", node.thrift), "--set", "thrift.tls.plain=true"]);
             for (key, ending) in [("cert", "pem"), ("key", "key")] {
@@ -222,7 +224,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The process ids of the nodes that run.
+    /// Returns the process IDs of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| node.process.as_ref().map(Child::id)).collect()
     }
@@ -232,7 +234,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// kill -9.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, index: usize) -> Result<()> {
         if let Some(mut process) = self.nodes[index].process.take() {
             process.kill().context("kill a node")?;
@@ -241,17 +243,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends a signal to a node that runs.
+    /// Sends a signal to a running node.
     pub fn signal(&self, index: usize, signal: Signal) -> Result<()> {
         let process = self.nodes[index].process.as_ref().context("the node runs")?;
         let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw).context("its id")?;
         kill_process(pid, signal).with_context(|| format!("send {signal:?} to {}", self.nodes[index].name))
     }
 
-    /// SIGTERM, and waits until the node has ended by itself.
+    /// Sends SIGTERM and waits until the node has exited.
     ///
     /// # Errors
-    /// It has not ended in `timeout`, or not with exit code 0.
+    /// The node does not exit within `timeout`, or its exit status is not 0.
     pub async fn terminate(&mut self, index: usize, timeout: Duration) -> Result<()> {
         self.signal(index, Signal::TERM)?;
         let node = &mut self.nodes[index];
@@ -260,29 +262,29 @@ impl Cluster {
         loop {
             match process.try_wait()? {
                 Some(status) if status.success() => return Ok(()),
-                Some(status) => bail!("{} was told to stop and ended with {status}", node.name),
+                Some(status) => bail!("{} exited with {status} after SIGTERM", node.name),
                 None if Instant::now() > deadline => {
                     process.kill()?;
                     process.wait()?;
-                    bail!("{} was told to stop and still ran after {timeout:?}", node.name);
+                    bail!("{} was still running {timeout:?} after SIGTERM", node.name);
                 }
                 None => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
     }
 
-    /// Waits until a node has ended by itself; returns its exit code.
+    /// Waits until a node exits on its own, and returns its exit status.
     ///
     /// # Errors
-    /// It runs on for `timeout`, or was ended by a signal.
-    pub async fn ended(&mut self, index: usize, timeout: Duration) -> Result<i32> {
+    /// The node is still running after `timeout`, or was killed by a signal.
+    pub async fn ended/*=>wait_for_exit*/(&mut self, index: usize, timeout: Duration) -> Result<i32> {
         let node = &mut self.nodes[index];
         let process = node.process.as_mut().context("the node was started")?;
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(status) = process.try_wait()? {
                 node.process = None;
-                return status.code().with_context(|| format!("{} was ended by a signal", node.name));
+                return status.code().with_context(|| format!("{} was killed by a signal", node.name));
             }
             if Instant::now() > deadline {
                 bail!("{} still runs after {timeout:?}", node.name);
@@ -291,18 +293,18 @@ impl Cluster {
         }
     }
 
-    /// A node's data folder.
-    pub fn folder(&self, index: usize) -> PathBuf {
+    /// Returns a node's data directory.
+    pub fn folder/*=>data_dir*/(&self, index: usize) -> PathBuf {
         self.folders.get(index).cloned().unwrap_or_else(|| self.dir.path().join(&self.nodes[index].name))
     }
 
-    /// What a node has logged, over all its starts.
+    /// Returns a node's log, across all its restarts.
     pub fn log(&self, index: usize) -> Result<String> {
         let path = self.dir.path().join(format!("{}.log", self.nodes[index].name));
         fs::read_to_string(path).context("read a node's log")
     }
 
-    /// What a node's admin port says of it.
+    /// Returns a node's metrics page.
     pub async fn metrics(&self, index: usize) -> Result<String> {
         metrics::page(&self.nodes[index].admin).await
     }
@@ -310,15 +312,15 @@ impl Cluster {
     /// One metric of a node: the sum over its labels.
     ///
     /// # Errors
-    /// The node does not answer, or has no such metric.
+    /// The node does not respond, or has no such metric.
     pub async fn metric(&self, index: usize, name: &str) -> Result<f64> {
         metrics::sum(&self.metrics(index).await?, name).with_context(|| format!("node {index} has no {name}"))
     }
 
-    /// Waits until a live node says that every shard has an owner and every replica is caught up.
+    /// Waits until every running node reports that all shards have a leader and all replicas are caught up.
     pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;
-        let mut last = String::from("no node has answered");
+        let mut last = String::from("no node has responded");
         while Instant::now() < deadline {
             self.check_alive()?;
             match self.healthy().await {
@@ -349,25 +351,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// An error with the end of the log if a node that should run has ended.
+    /// Fails with the end of a node's log if that node has exited unexpectedly.
     pub fn check_alive(&mut self) -> Result<()> {
         let root = self.dir.path().to_owned();
         for node in &mut self.nodes {
             let ended = node.process.as_mut().map(|process| process.try_wait()).transpose()?.flatten();
             if let Some(status) = ended {
                 let log = fs::read_to_string(root.join(format!("{}.log", node.name))).unwrap_or_default();
-                bail!("{} has ended with {status}; its last lines:\n{}", node.name, last_lines(&log, 15));
+                bail!("{} has exited with {status}; its last lines:\n{}", node.name, last_lines(&log, 15));
             }
         }
         Ok(())
     }
 
-    /// Where operators connect, in the order of the nodes' numbers.
+    /// Returns the nodes' admin addresses, in order.
     pub fn admin_addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.admin.clone()).collect()
     }
 
-    /// Where Thrift clients connect, in the order of the nodes' numbers.
+    /// Returns the nodes' Thrift addresses, in order.
     pub fn thrift_addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.thrift.clone()).collect()
     }
@@ -377,12 +379,12 @@ impl Cluster {
         self.nodes.iter().map(|node| node.kafka.clone()).collect()
     }
 
-    /// Where clients connect, in the order of the nodes' numbers.
+    /// Returns the nodes' client addresses, in order.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.listen.clone()).collect()
     }
 
-    /// Leaves the folders in place and says where they are.
+    /// Disables the removal of the directories, and returns their location.
     pub fn keep(&mut self) -> PathBuf {
         self.dir.disable_cleanup(true);
         self.dir.path().to_owned()
@@ -402,10 +404,10 @@ fn last_lines(text: &str, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
-/// The `weft` executable: the one that `WEFT_BIN` names, else the one beside this.
+/// Returns the `weft` executable: the one that `WEFT_BIN` names, or else the one beside this executable.
 ///
 /// # Errors
-/// It is not there.
+/// The file does not exist.
 pub fn binary() -> Result<PathBuf> {
     if let Some(named) = std::env::var_os("WEFT_BIN") {
         let path = PathBuf::from(named);
@@ -418,7 +420,7 @@ pub fn binary() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// `weft`, with its arguments still to come.
+/// Returns a `weft` command without arguments.
 ///
 /// # Errors
 /// There is no such executable.
@@ -426,10 +428,10 @@ pub fn command() -> Result<Command> {
     Ok(Command::new(binary()?))
 }
 
-/// Runs `weft` and returns what it printed.
+/// Runs `weft` and returns its stdout.
 ///
 /// # Errors
-/// With what it said on stderr if it exits with another code than 0.
+/// Its exit status is not 0. The error contains its stderr.
 pub fn weft(args: &[&str]) -> Result<String> {
     let output = command()?.args(args).output().context("start weft")?;
     if !output.status.success() {
@@ -438,22 +440,22 @@ pub fn weft(args: &[&str]) -> Result<String> {
     String::from_utf8(output.stdout).context("weft prints UTF-8")
 }
 
-/// The largest figure of these processes' memory.
-pub fn largest_mib(pids: &[u32], what: &str) -> Result<u64> {
-    let figures = pids.iter().map(|pid| memory_mib(*pid, what)).collect::<Result<Vec<_>>>()?;
+/// Returns the largest [`memory_mib`] of these processes.
+pub fn largest_mib(pids: &[u32], field: &str) -> Result<u64> {
+    let figures = pids.iter().map(|pid| memory_mib(*pid, field)).collect::<Result<Vec<_>>>()?;
     figures.into_iter().max().context("a process")
 }
 
-/// A figure of a process's memory. `VmHWM`: the most that it has had.
-pub fn memory_mib(pid: u32, what: &str) -> Result<u64> {
+/// Returns a memory field of `/proc/PID/status` in MiB, such as `VmHWM` for the peak resident size.
+pub fn memory_mib(pid: u32, field: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix(':')).context("a line")?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).context("a line")?;
     let kib: u64 = line.trim().trim_end_matches(" kB").parse().context("a figure")?;
     Ok(kib >> 10)
 }
 
-/// Opens a file of the repository, seen from its root.
+/// Opens a file by its path from the repository's root.
 pub fn repository_file(path: &str) -> Result<File> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("e2e is a folder of the repository")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("e2e is a directory of the repository")?;
     File::open(root.join(path)).with_context(|| format!("open {path}"))
 }

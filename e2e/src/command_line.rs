@@ -1,4 +1,4 @@
-//! The command line against real nodes, and what signals do to the processes that it starts.
+//! The CLI against real nodes, and the signal handling of the processes that it starts.
 
 mod apply;
 mod connection_limit;
@@ -21,14 +21,14 @@ use weft_e2e::ports::adjacent_ports;
 
 use crate::report::Report;
 
-/// How long a process may take for what it is told to do.
+/// The longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// A question that nobody can answer is tried for 10 s; a refusal must not wait for that.
+/// The CLI retries transient failures for 10 s. A permanent rejection must be reported sooner than that.
 const REFUSED_MAX: Duration = Duration::from_secs(8);
 /// `weft dev` reserves this many consecutive ports for each node.
 const DEV_PORTS: u16 = 10;
 
-/// Runs the checks one after another; one that fails does not hold up the rest.
+/// Runs the checks sequentially, and continues after a failure.
 pub(crate) async fn run() -> Report {
     let mut report = Report::new("command-line");
     if let Some(prefixes) = manual::selection() {
@@ -76,45 +76,45 @@ fn note(report: &mut Report, what: &str, checked: Result<()>) {
     }
 }
 
-/// Waits for what will be.
+/// Polls until a condition holds.
 fn until(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
     while !holds()? {
-        ensure!(began.elapsed() < TIMEOUT, "after {TIMEOUT:?} it is not so that {what}");
+        ensure!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(())
 }
 
-/// Data comes out byte for byte as it stood in a line of JSON, from wherever a person asks.
+/// Data from a JSON Lines file is printed byte for byte, for each way to choose the start position.
 fn events(node: &str) -> Result<()> {
     const DATA: [&str; 3] = [r#"{"b":1e400,"a":12345678901234567890123}"#, "[ 2,  1 ]", r#"{"bell":"\u0007"}"#];
-    let folder = TempDir::with_prefix("weft-e2e-events-").context("make a folder")?;
+    let folder = TempDir::with_prefix("weft-e2e-events-").context("create a directory")?;
     let file = folder.path().join("events.json");
     let lines: String = DATA.iter().map(|data| format!("{{\"key\": \"k\", \"data\": {data}}}\n")).collect();
     std::fs::write(&file, lines)?;
     let run = |words: &[&str]| weft(&[&["--server", node], words].concat());
     run(&["topic", "create", "printed", "--partitions", "1"])?;
-    run(&["publish", "printed", "--json-lines", file.to_str().context("a folder with a plain name")?])?;
+    run(&["publish", "printed", "--json-lines", file.to_str().context("the path is not UTF-8")?])?;
     let cases: [(&[&str], &[&str]); 4] = [
         (&["--from", "earliest", "--raw"], &DATA),
         (&["--since", "1h", "--raw"], &DATA),
         (&["--last", "1", "--raw"], &DATA[2..]),
         (&["--from", "1", "--format", "{data}"], &DATA[1..]),
     ];
-    for (asked, wanted) in cases {
-        let printed = run(&[&["subscribe", "printed", "--until-end"], asked].concat())?;
-        ensure!(printed.lines().eq(wanted.iter().copied()), "{asked:?} prints {printed:?}");
+    for (flags, wanted) in cases {
+        let printed = run(&[&["subscribe", "printed", "--until-end"], flags].concat())?;
+        ensure!(printed.lines().eq(wanted.iter().copied()), "{flags:?} prints {printed:?}");
     }
     Ok(())
 }
 
-/// A service with instances goes only with `--force`, and they with it.
+/// Deleting a service that has instances requires `--force`, and removes them too.
 fn delete_service(node: &str) -> Result<()> {
     let service = |more: &[&str]| weft(&[&["--server", node, "service"], more].concat());
     service(&["register", "shop.Cart", "--address", "127.0.0.1:9"])?;
     let refused = service(&["delete", "shop.Cart"]).err().context("a service with an instance was deleted")?;
-    ensure!(refused.to_string().contains("--force"), "the refusal does not say what would help: {refused:#}");
+    ensure!(refused.to_string().contains("--force"), "the error suggests no remedy: {refused:#}");
     ensure!(service(&["list"])?.contains("shop.Cart"), "it is gone although that was refused");
     service(&["delete", "shop.Cart", "--force"])?;
     ensure!(!service(&["list"])?.contains("shop.Cart"), "it is still there");
@@ -122,7 +122,8 @@ fn delete_service(node: &str) -> Result<()> {
     Ok(())
 }
 
-/// They are told, do not pile up, and are replaced. Who takes the service for a gRPC service is told how it is called.
+/// An HTTP service's routes are printed, do not accumulate, and can be replaced. `weft call` on such a service shows
+/// the right way to call it.
 fn routes(node: &str) -> Result<()> {
     let run = |words: &[&str]| weft(&[&["--server", node], words].concat());
     let register = |address: &str, more: &[&str]| {
@@ -137,40 +138,41 @@ fn routes(node: &str) -> Result<()> {
     let described = run(&["service", "describe", "http:site"])?;
     ensure!(described.contains("http://new.example/x") && !described.contains("http://site.example"), "{described}");
     let called = run(&["call", "http:site"]).err().context("it was called")?.to_string();
-    ensure!(called.contains("/x -H 'host: new.example'"), "it does not say how: {called}");
+    ensure!(called.contains("/x -H 'host: new.example'"), "the error does not show how to call it: {called}");
     run(&["service", "delete", "http:site", "--force"]).map(drop)
 }
 
-/// It reads its configuration again and goes on.
+/// A node reloads its configuration on SIGHUP and keeps running.
 async fn hang_up(cluster: &mut Cluster) -> Result<()> {
     for count in 1..=2 {
         cluster.signal(0, Signal::HUP)?;
-        until("the node says so", || Ok(cluster.log(0)?.matches("reloading certificate files").count() == count))?;
+        until("the node logs the reload", || Ok(cluster.log(0)?.matches("reloading certificate files").count() == count))?;
     }
     cluster.check_alive()?;
     weft(&["--server", &cluster.addresses()[0], "topic", "list"]).map(drop)
 }
 
-/// A variable that is set to nothing is none, and a refused connection is said at once.
+/// A refused connection is reported promptly, and an empty `WEFT_SERVER` counts as unset.
 fn without_server() -> Result<()> {
-    let nobody = format!("127.0.0.1:{}", free_ports(1)?[0]);
+    let unused_address = format!("127.0.0.1:{}", free_ports(1)?[0]);
     let began = Instant::now();
-    let refused = weft(&["--server", &nobody, "topic", "list"]).err().context("nobody listens there")?;
+    let refused = weft(&["--server", &unused_address, "topic", "list"]).err().context("a command without a server succeeded")?;
     let took = began.elapsed();
-    ensure!(refused.to_string().matches("nothing listens on").count() == 1, "it does not say why: {refused:#}");
-    ensure!(took < REFUSED_MAX, "it took {took:?} to say that nobody listens");
-    // On the machine of a person who tries Weft, a node may listen where the default leads.
+    ensure!(refused.to_string().matches("nothing listens on").count() == 1, "the error lacks the reason: {refused:#}");
+    ensure!(took < REFUSED_MAX, "it took {took:?} to report the refused connection");
+    // On a developer's machine, a node may be listening at the default address.
     let output = command()?.args(["topic", "list"]).env("WEFT_SERVER", "").output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() || said.contains("127.0.0.1:7400"), "the default does not hold: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() || stderr.contains("127.0.0.1:7400"), "the default does not hold: {stderr}");
     Ok(())
 }
 
-/// Its ports speak TLS alone, commands within it do, and others are told what would be right. Probes need none.
+/// With `--tls`, the ports of `weft dev` accept only TLS, and a misconfigured client gets the remedy. Health probes
+/// need no TLS flags.
 fn dev_with_tls() -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-dev-").context("make a folder")?;
+    let folder = TempDir::with_prefix("weft-e2e-dev-").context("create a directory")?;
     let kept = folder.path().join("data");
-    let kept = kept.to_str().context("a folder with a plain name")?;
+    let kept = kept.to_str().context("the path is not UTF-8")?;
     let dev = Dev::start(folder.path(), &["--tls", "--dir", kept])?;
     let node = format!("127.0.0.1:{}", dev.port);
     let ca = format!("{kept}/clients/ca.pem");
@@ -178,26 +180,26 @@ fn dev_with_tls() -> Result<()> {
     let greeted = weft(&["--server", &node, "--tls-ca", &ca, "call", "weft.demo.v1.Greeter"])?;
     ensure!(greeted.contains("Greet"), "the demo service is not described: {greeted}");
     options::unknown_method(&["--server", &node, "--tls-ca", &ca]).context("a method that is not there")?;
-    for (server, told) in [(node.clone(), "put https://"), (format!("https://{node}"), "--tls-ca")] {
+    for (server, expected) in [(node.clone(), "put https://"), (format!("https://{node}"), "--tls-ca")] {
         let began = Instant::now();
         let refused = weft(&["--server", &server, "topic", "list"]).err().context("it is served")?.to_string();
-        ensure!(refused.contains(told), "{server}: it is not told {told:?}: {refused}");
-        ensure!(began.elapsed() < REFUSED_MAX, "it took {:?} to say so", began.elapsed());
+        ensure!(refused.contains(expected), "{server}: the error lacks {expected:?}: {refused}");
+        ensure!(began.elapsed() < REFUSED_MAX, "it took {:?} to fail", began.elapsed());
     }
     let admin = format!("127.0.0.1:{}", dev.port + 3);
-    // Whether this machine is well does not matter, but that it is looked at.
+    // The machine need not pass the check, but it must be examined.
     let checked = command()?.args(["--server", &node, "--tls-ca", &ca, "check", "--admin-listen", &admin]).output()?;
     let found = String::from_utf8_lossy(&checked.stdout);
-    let told = String::from_utf8_lossy(&checked.stderr);
-    ensure!(found.contains(": certificates"), "weft check has not looked at the machine: {found}{told}");
+    let stderr = String::from_utf8_lossy(&checked.stderr);
+    ensure!(found.contains(": certificates"), "weft check has not looked at the machine: {found}{stderr}");
     weft(&["health", "--admin-listen", &admin]).map(drop)
 }
 
-/// Its temporary folder goes with it.
+/// `weft dev` removes its temporary directory when it exits.
 fn dev_ends_by(signal: Signal) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-dev-").context("make a folder")?;
+    let folder = TempDir::with_prefix("weft-e2e-dev-").context("create a directory")?;
     let mut dev = Dev::start(folder.path(), &[])?;
-    ensure!(is_empty(folder.path())? == Some(false), "it has no temporary folder: look elsewhere");
+    ensure!(is_empty(folder.path())? == Some(false), "it has no temporary directory: look elsewhere");
     let pid = i32::try_from(dev.process.id()).ok().and_then(Pid::from_raw).context("its id")?;
     kill_process(pid, signal).context("send the signal")?;
     let began = Instant::now();
@@ -205,7 +207,7 @@ fn dev_ends_by(signal: Signal) -> Result<()> {
         ensure!(began.elapsed() < TIMEOUT, "it still runs after {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
-    ensure!(is_empty(folder.path())? == Some(true), "it leaves its temporary folder behind");
+    ensure!(is_empty(folder.path())? == Some(true), "it leaves its temporary directory behind");
     Ok(())
 }
 
@@ -213,7 +215,7 @@ fn is_empty(folder: &Path) -> Result<Option<bool>> {
     Ok(folder.exists().then(|| std::fs::read_dir(folder)).transpose()?.map(|mut entries| entries.next().is_none()))
 }
 
-/// A `weft dev` of one node that is up; dropped, it is killed.
+/// A running single-node `weft dev`. Dropping it kills the process.
 struct Dev {
     process: Child,
     port: u16,
@@ -226,8 +228,8 @@ impl Dev {
         command.args(["dev", "--nodes", "1", "--port", &port.to_string()]).args(more).env("TMPDIR", temporary);
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("start weft dev")?;
         let mut dev = Dev { process, port };
-        let said = BufReader::new(dev.process.stdout.take().context("its stdout")?);
-        for line in said.lines() {
+        let stdout = BufReader::new(dev.process.stdout.take().context("stdout is piped")?);
+        for line in stdout.lines() {
             if line?.contains("Ctrl-C stops it") {
                 return Ok(dev);
             }

@@ -1,4 +1,4 @@
-//! The console of real nodes in headless Chromium: every page, wide and narrow, light and dark, and what a person does there.
+//! The console of real nodes in headless Chromium: every page in wide and narrow, light and dark, and the user actions.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,30 +13,31 @@ use crate::beside;
 use crate::python::Python;
 use crate::report::Report;
 
-/// What the program imports, beside what others do.
+/// The npm packages that the program needs in addition to the common ones.
 pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
-/// Cases of which none may be left out: eighteen pages in four views, and seven things that a person does, and two ways of a page to events.
+/// The number of cases that must run: eighteen pages in four views, seven user actions, and two ways for a page to
+/// receive events.
 const CASES: usize = 18 * 4 + 7 + 2;
 /// Cases of `console_incident.js`: thirteen pages with long names, and five tasks.
 const INCIDENT_CASES: usize = 13 + 5;
 const EVENTS: usize = 60;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is spoiled; the check must then fail.
+/// Faults to inject; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// Nothing happens that an open page could show.
+    /// No event occurs that an open page could show.
     Live,
-    /// The form of another site is one of the console's own.
+    /// The cross-site form is sent from the console's own origin.
     Foreign,
-    /// A page does not say its language.
+    /// A page does not declare its language.
     Label,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
-/// Runs it.
+/// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     beside::python("console", args.how, args.keep, async |python, folder, cluster, report| {
         check(python, folder, cluster, report, args.how).await
@@ -55,7 +56,7 @@ async fn check(
     let server = python.server("a", folder, "")?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
     fill(&client, &cluster.addresses()[0], &server.address).await?;
-    // It stays while the pages are looked at.
+    // Keep an observer connected while the pages are visited.
     let _observer = client.subscriber("orders").name("dashboard").observe().await.context("observe")?;
 
     let pictures = std::env::current_exe().context("find this executable")?.with_file_name("../console-pages");
@@ -63,24 +64,24 @@ async fn check(
     let pictures = text(&pictures)?;
     let broken = how.map(|how| format!("{how:?}").to_lowercase()).unwrap_or_default();
     let admin = &cluster.admin_addresses()[0];
-    let door = &cluster.addresses()[1];
-    let program = python.node_with(&PACKAGES, "console.js", &[chromium, admin, door, pictures, &broken])?;
+    let node = &cluster.addresses()[1];
+    let program = python.node_with(&PACKAGES, "console.js", &[chromium, admin, node, pictures, &broken])?;
     report.figure("pictures", pictures);
     report.cases(program.lines()?, CASES);
     // Every deliberate fault is in the first program.
     if how.is_none() {
         let binary = binary()?;
-        let arguments = [chromium, text(&binary)?, admin, door, pictures];
+        let arguments = [chromium, text(&binary)?, admin, node, pictures];
         report.cases(python.node_with(&PACKAGES, "console_incident.js", &arguments)?.lines()?, INCIDENT_CASES);
     }
     Ok(())
 }
 
 fn text(path: &Path) -> Result<&str> {
-    path.to_str().context("a folder with a plain name")
+    path.to_str().context("the path is not UTF-8")
 }
 
-/// Some of everything that the console shows.
+/// Creates some of every kind of object that the console shows.
 async fn fill(client: &Client, node: &str, server: &str) -> Result<()> {
     let run = |arguments: &[&str]| weft(&[&["--server", node], arguments].concat()).map(drop);
     run(&["topic", "create", "orders", "--partitions", "4"])?;
@@ -115,7 +116,7 @@ async fn fill(client: &Client, node: &str, server: &str) -> Result<()> {
     Ok(())
 }
 
-/// Chromium, or a browser like it. A machine of the checks alone installs Debian's.
+/// Finds Chromium or Chrome. In CI, installs Debian's Chromium if there is none.
 pub(crate) fn chromium(report: &mut Report) -> Result<Option<PathBuf>> {
     let known = ["chromium", "chromium-browser", "google-chrome"];
     let starts = |name: &&str| {
@@ -131,7 +132,7 @@ pub(crate) fn chromium(report: &mut Report) -> Result<Option<PathBuf>> {
         report.skip("there is no Chromium: install the package `chromium`");
         return Ok(None);
     }
-    // Without a font the pictures have no text.
+    // Without a font the screenshots have no text.
     let install = ["install", "-q", "-y", "--no-install-recommends", "chromium", "fonts-dejavu-core"];
     for arguments in [&["-q", "update"][..], &install] {
         let mut command = Command::new("apt-get");

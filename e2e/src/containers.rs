@@ -1,5 +1,5 @@
-//! P10 in containers: three nodes of the image on a network of their own, each replaced by a new container in turn under calls
-//! and events, and no client sees an error.
+//! P10 in containers: three nodes of the image on their own network are replaced by new containers in turn, under calls
+//! and events. No client may see an error.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -15,20 +15,20 @@ use crate::report::Report;
 use crate::{beside, drain, frame, quiet};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
-/// How long a node may take to be ready, and the cluster to be whole.
+/// How long a node may take to be ready, and the cluster to be healthy.
 const READY_MAX: &str = "60s";
 /// As in deploy/compose.yaml.
 const STOP_S: &str = "60";
-/// Three nodes are to be ready after so many seconds.
+/// The target for the startup of three nodes, in seconds.
 const READY_S_MAX: f64 = 30.0;
-/// An idle node is to have so much memory at most.
+/// The memory limit for an idle node.
 pub(crate) const IDLE_MIB_MAX: u64 = 40;
-/// How long a node may take to read its configuration again.
+/// How long a node may take to reload its configuration.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
-/// How long nodes are left alone before their memory is measured.
+/// How long nodes idle before their memory is measured.
 pub(crate) const IDLE: Duration = Duration::from_secs(10);
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The image; `cargo xtask e2e containers` builds it.
@@ -53,11 +53,11 @@ pub(crate) async fn run(args: Args) -> Report {
 
 async fn check(args: &Args, report: &mut Report) -> Result<()> {
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
-    let folder = TempDir::with_prefix("weft-e2e-containers-").context("make a folder for the servers")?;
+    let folder = TempDir::with_prefix("weft-e2e-containers-").context("create a directory for the servers")?;
     let containers = Containers::create(&args.image)?;
     let checked = containers.check(&python, folder.path(), args.frame.how.is_some(), report).await;
     if args.frame.keep || checked.is_err() || !report.passed() {
-        eprintln!("the servers' notes stay in {}, the nodes' logs in {}", folder.keep().display(), containers.logs()?);
+        eprintln!("the servers' records are kept in {}, the nodes' logs in {}", folder.keep().display(), containers.logs()?);
     }
     match args.frame.keep {
         true => std::mem::forget(containers),
@@ -66,10 +66,10 @@ async fn check(args: &Args, report: &mut Report) -> Result<()> {
     checked
 }
 
-/// Three containers, their network and their volumes; dropped, all of it goes.
+/// Three containers with their network and volumes. Dropping it removes them all.
 struct Containers {
     image: String,
-    /// Begins the names of all that belongs to this run.
+    /// The name prefix of this run's containers, network and volumes.
     prefix: String,
     /// This machine as the containers see it.
     host: String,
@@ -120,7 +120,7 @@ impl Containers {
                 let began = Instant::now();
                 self.stop(name, abrupt)?;
                 stops.push((began.elapsed().as_secs_f64() * 10.0).round() / 10.0);
-                // Another container, with another address: only the volume is the same.
+                // The new container has another address. Only the volume is the same.
                 self.start(node)?;
                 self.ready(node).with_context(|| format!("after {name} was replaced"))?;
             }
@@ -130,7 +130,7 @@ impl Containers {
         .await
     }
 
-    /// As deploy/compose.yaml has it.
+    /// Starts a node's container with the settings of deploy/compose.yaml.
     fn start(&self, node: usize) -> Result<()> {
         let name = NODES[node];
         let container = self.name(name);
@@ -153,18 +153,18 @@ impl Containers {
         podman(&command).map(drop)
     }
 
-    /// Waits until the node serves clients, as a probe sees it, and until all replicas are whole.
+    /// Waits until the node's health probe passes and all replicas are caught up.
     fn ready(&self, node: usize) -> Result<()> {
         podman(&["exec", &self.name(NODES[node]), "weft", "health", "--wait", READY_MAX])?;
         weft(&["--server", &self.addresses[node], "cluster", "status", "--wait", READY_MAX]).map(drop)
     }
 
-    /// SIGHUP has the first process of a container read its configuration again, and does not end it.
+    /// SIGHUP makes the container's first process reload its configuration instead of exiting.
     async fn reload(&self, name: &str) -> Result<()> {
         podman(&["kill", "--signal", "HUP", &self.name(name)])?;
         let began = Instant::now();
         while !String::from_utf8_lossy(&output(&["logs", &self.name(name)])?.stderr).contains("SIGHUP: ") {
-            ensure!(began.elapsed() < RELOAD_MAX, "{name} does not say that it was told to read its configuration");
+            ensure!(began.elapsed() < RELOAD_MAX, "{name} did not log the SIGHUP");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(())
@@ -178,7 +178,7 @@ impl Containers {
         } else {
             podman(&["stop", "--time", STOP_S, &container])?;
             let code = podman(&["inspect", "--format", "{{.State.ExitCode}}", &container])?;
-            ensure!(code.trim() == "0", "{name} was told to stop and ended with the exit code {}", code.trim());
+            ensure!(code.trim() == "0", "{name} was stopped and exited with status {}", code.trim());
         }
         podman(&["rm", "--force", &container]).map(drop)
     }
@@ -188,7 +188,7 @@ impl Containers {
         memory_mib(pid.trim().parse()?, "VmRSS")
     }
 
-    /// Writes what the containers that are there have logged into one file.
+    /// Writes the logs of the existing containers to one file, and returns its path.
     fn logs(&self) -> Result<String> {
         let path = std::env::temp_dir().join(format!("{}.log", self.prefix));
         let mut all = String::new();
@@ -221,14 +221,14 @@ impl Drop for Containers {
     }
 }
 
-/// Runs podman and returns what it prints.
+/// Runs podman and returns its stdout.
 ///
 /// # Errors
-/// With the last thing that it said on stderr.
+/// It fails. The error contains the last line of its stderr.
 fn podman(args: &[&str]) -> Result<String> {
     let output = output(args)?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "podman {}: {}", args[0], said.trim().lines().last().unwrap_or_default());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "podman {}: {}", args[0], stderr.trim().lines().last().unwrap_or_default());
     String::from_utf8(output.stdout).context("podman prints UTF-8")
 }
 
@@ -237,7 +237,7 @@ fn output(args: &[&str]) -> Result<Output> {
     let mut command = Command::new("podman");
     command.arg(first);
     if *first == "run" {
-        // What Podman asks for by itself is more than a machine allows that is a guest.
+        // Podman's default limits exceed the hard limits of a machine that is itself a guest.
         for (name, enough, resource) in [("nofile", 65_536, Resource::Nofile), ("nproc", 4_096, Resource::Nproc)] {
             let limit = getrlimit(resource).maximum.unwrap_or(enough).min(enough);
             command.args(["--ulimit", &format!("{name}={limit}:{limit}")]);

@@ -9,18 +9,18 @@ use crate::beside;
 use crate::quiet::under_load;
 use crate::report::Report;
 
-/// How long a node may take to stop, and the cluster to be whole again.
+/// How long a node may take to stop, and the cluster to be healthy again.
 const STOP_MAX: Duration = Duration::from_secs(120);
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 
-/// Ways to spoil the restarts; each must make the check fail.
+/// Faults to inject; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     /// kill -9 instead of SIGTERM.
     Abrupt,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Args) -> Report {
     .await
 }
 
-/// Stops and starts all nodes, one after another; returns how many seconds each took to stop.
+/// Restarts each node in turn. Returns how many seconds each took to stop.
 pub(crate) async fn restart(abrupt: bool, cluster: &mut Cluster) -> Result<Vec<f64>> {
     let mut stops = Vec::new();
     for index in 0..cluster.names().len() {

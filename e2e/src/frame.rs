@@ -1,4 +1,4 @@
-//! The frame of every check: its report, and what becomes of its nodes.
+//! The harness of every check: its common flags, its report, and the cleanup of its nodes.
 
 use std::fmt::Debug;
 
@@ -8,22 +8,22 @@ use weft_e2e::cluster::Cluster;
 
 use crate::report::Report;
 
-/// What the command line says of a check that can be spoiled in the ways `B`.
+/// The common flags of a check whose injectable faults are `B`.
 #[derive(clap::Args)]
-// It would have the name of that of the struct that this one is flattened into.
+// The default group name would collide with that of the `Args` that this is flattened into.
 #[group(skip)]
 pub(crate) struct Args<B: ValueEnum + Debug + Send + Sync + 'static> {
-    /// Spoils the check, which must then fail.
+    /// Injects a fault. The check must then fail.
     #[arg(long = "break", value_enum)]
     pub(crate) how: Option<B>,
-    /// Leaves the nodes' folders and logs in place.
+    /// Keeps the nodes' directories and logs.
     #[arg(long)]
     pub(crate) keep: bool,
 }
 
 impl<B: ValueEnum + Debug + Send + Sync + 'static> Args<B> {
-    /// How client programs and servers are told to spoil the check; empty if it is as it should be.
-    pub(crate) fn spoil(&self) -> String {
+    /// Returns the fault's name for client programs and servers, or an empty string if there is none.
+    pub(crate) fn spoil/*=>fault_name*/(&self) -> String {
         self.how.as_ref().map(word).unwrap_or_default()
     }
 }
@@ -32,7 +32,7 @@ fn word(how: impl Debug) -> String {
     format!("{how:?}").to_lowercase()
 }
 
-/// The report of the check `name`, spoiled if `how` says so.
+/// Creates the report of the check `name`, and records the injected fault `how`.
 pub(crate) fn report(name: &'static str, how: Option<impl Debug>) -> Report {
     let mut report = Report::new(name);
     report.figure("seed", 0);
@@ -40,8 +40,9 @@ pub(crate) fn report(name: &'static str, how: Option<impl Debug>) -> Report {
     report
 }
 
-/// Runs a check on nodes that must all be alive at its end. Their folders and logs stay with `keep`, and when it fails.
-pub(crate) async fn on(
+/// Runs a check, and fails it if a node has exited unexpectedly. The nodes' directories and logs are kept if `keep` is
+/// set or the check fails.
+pub(crate) async fn on/*=>run_on*/(
     mut cluster: Cluster,
     keep: bool,
     report: &mut Report,
@@ -54,6 +55,6 @@ pub(crate) async fn on(
         }
     }
     if keep || !report.passed() {
-        eprintln!("the nodes' folders and logs stay in {}", cluster.keep().display());
+        eprintln!("the nodes' directories and logs are kept in {}", cluster.keep().display());
     }
 }

@@ -1,5 +1,5 @@
-//! P9: disks that fill at once, one and then all, on real file systems. No node ends, what was acked stays, and all goes
-//! on when there is room.
+//! P9: on real file systems, one disk and then all disks fill suddenly. No node exits, no acknowledged event is lost,
+//! and the cluster resumes once space is free.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -20,12 +20,12 @@ use crate::report::Report;
 
 const TOPIC: &str = "full";
 const PARTITIONS: u32 = 8;
-/// Events of this size, so many a second.
+/// The size and rate of the load's events.
 const EVENT_BYTES: usize = 4 << 10;
 const EVENTS_PER_S: u32 = 500;
 /// One file system per node.
 const DISK_BYTES: u64 = 160 << 20;
-/// What nodes need to fit such disks.
+/// Settings that make a node fit on such a disk.
 const SETTINGS: [(&str, &str); 5] = [
     ("WEFT_STORAGE__JOURNAL_SLOT_BYTES", "4 MiB"),
     ("WEFT_STORAGE__JOURNAL_SLOTS", "3"),
@@ -33,24 +33,24 @@ const SETTINGS: [(&str, &str); 5] = [
     ("WEFT_STORAGE__FREE_BYTES_MIN", "16 MiB"),
     ("WEFT_STORAGE__BALLAST_BYTES", "4 MiB"),
 ];
-/// How long each phase lasts at least.
+/// The minimum duration of each phase.
 const PHASE: Duration = Duration::from_secs(2);
-/// How long anything may take that must come about.
+/// The longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// How long an event may wait for room: longer than all disks are full.
+/// The producer's timeout, which must outlast the phase in which all disks are full.
 const WAITS_MAX: Duration = Duration::from_secs(1_800);
 
-/// How often each node's events are read: observers and owners hand credit to each other, and may lose it rarely.
+/// How often each node's events are read. Repetition catches rare losses of credit between observers and shard leaders.
 const READS: usize = 5;
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// No room is made in the end.
+    /// The space is never freed.
     Stay,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
 /// Runs the check.
@@ -68,14 +68,14 @@ async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
         match Disk::mount()? {
             Some(disk) => disks.push(disk),
             None => {
-                report.skip("small file systems cannot be mounted here: that takes root");
+                report.skip("small file systems cannot be mounted here: that requires root");
                 return Ok(());
             }
         }
     }
     let folders: Vec<PathBuf> = disks.iter().map(|disk| disk.folder.path().join("data")).collect();
     let cluster = Cluster::start_at(3, &SETTINGS, &folders).await?;
-    // The nodes go with it, before their disks do.
+    // The nodes are stopped when this returns, before their disks are unmounted.
     let check = async |cluster: &mut Cluster, report: &mut Report| check(&disks, args.how, cluster, report).await;
     frame::on(cluster, args.keep, report, check).await;
     Ok(())
@@ -87,23 +87,23 @@ async fn check(disks: &[Disk], how: Option<Break>, cluster: &mut Cluster, report
     let load = Load::start(&client).await?;
     tokio::time::sleep(PHASE).await;
 
-    // One full disk of three: the others serve all.
+    // One disk of three is full, and the other nodes take over.
     let filled = disks[0].fill()?;
-    until("the node with the full disk says so", || async { Ok(full_members(&client).await? == ["n1"]) }).await?;
+    until("the node with the full disk reports it", || async { Ok(full_members(&client).await? == ["n1"]) }).await?;
     until("others lead", || async { Ok(owned_by(&client, "n1").await? == 0) }).await?;
     let before = load.confirmed();
     tokio::time::sleep(PHASE).await;
-    until("events go on while one disk of three is full", || async {
+    until("publishing continues while one disk of three is full", || async {
         Ok(load.confirmed() > before + u64::from(EVENTS_PER_S))
     })
     .await?;
     cluster.check_alive().context("with one full disk")?;
     report.figure("events_with_one_full", load.confirmed() - before);
 
-    // All full: publishes are refused, acks go on.
+    // All disks are full. Publishes are rejected, but acks still work.
     let more = [disks[1].fill()?, disks[2].fill()?];
-    until("all nodes say so", || async { Ok(full_members(&client).await?.len() == 3) }).await?;
-    // Of one that was under way as the last disk filled, nobody can say what has become.
+    until("all nodes report a full disk", || async { Ok(full_members(&client).await?.len() == 3) }).await?;
+    // A publish that was in flight when the last disk filled has an unknown outcome, so retry.
     until("a publish is refused because the disks are full", || async {
         Ok(matches!(one_publish(&client).await, Err(ErrorCode::DiskFull)))
     })
@@ -118,7 +118,7 @@ async fn check(disks: &[Disk], how: Option<Break>, cluster: &mut Cluster, report
         }
     }
     until("no disk is full", || async { Ok(full_members(&client).await?.is_empty()) }).await?;
-    until("publishes are taken again", || async { Ok(one_publish(&client).await.is_ok()) }).await?;
+    until("publishes are accepted again", || async { Ok(one_publish(&client).await.is_ok()) }).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     tokio::time::sleep(PHASE).await;
     let confirmed = load.stop().await?;
@@ -126,13 +126,13 @@ async fn check(disks: &[Disk], how: Option<Break>, cluster: &mut Cluster, report
     compare(&client, confirmed, report).await
 }
 
-/// A group that begins now reads and acks a part of what is stored.
+/// Joins a new group, and reads and acks some of the stored events.
 async fn late_group(client: &Client) -> Result<()> {
     let mut consumer = loop {
         match client.subscriber(TOPIC).start(StartAt::Earliest).group("late").await {
             Ok(consumer) => break consumer,
             Err(error) if error.retry() == Retry::Never => return Err(error).context("join the group"),
-            // Leaders change while disks fill: who is not told in time whether the group was made joins again.
+            // Leaders change while disks fill, so the group's creation may time out. Join again.
             Err(error) => eprintln!("the group is joined again: {error}"),
         }
     };
@@ -143,26 +143,26 @@ async fn late_group(client: &Client) -> Result<()> {
     Ok(consumer.close().await?)
 }
 
-/// What the topic holds, as each node in turn has it, is what was confirmed.
+/// Makes each node the leader in turn, and checks that it has at least the confirmed events.
 async fn compare(client: &Client, confirmed: u64, report: &mut Report) -> Result<()> {
     for name in ["n1", "n2", "n3"] {
         until("a node leads all of the topic", || async {
-            let places = client.topics().describe(TOPIC).await?.partitions;
-            for place in places.iter().filter(|place| place.owner != name) {
-                let _ = client.cluster().transfer(place.shard, name).await;
+            let partitions = client.topics().describe(TOPIC).await?.partitions;
+            for partition in partitions.iter().filter(|partition| partition.owner != name) {
+                let _ = client.cluster().transfer(partition.shard, name).await;
             }
-            Ok(places.iter().all(|place| place.owner == name))
+            Ok(partitions.iter().all(|partition| partition.owner == name))
         })
         .await
         .with_context(|| name.to_owned())?;
         let mut counts = Vec::new();
         for _ in 0..READS {
             let stored = tokio::time::timeout(TIMEOUT, stored(client)).await;
-            counts.push(stored.with_context(|| format!("{name} gives all that it holds"))??);
+            counts.push(stored.with_context(|| format!("{name} serves all its events"))??);
         }
         let stored = counts[0];
         report.check(counts.iter().all(|count| *count == stored), || format!("{name} holds {counts:?} events"));
-        // Publishes of one event each, and those whose outcome was unknown, may be there beside those confirmed.
+        // The log may also hold the single publishes, and events whose outcome was unknown.
         report.check(stored >= confirmed, || format!("{name} holds {stored} events of {confirmed} confirmed"));
         report.figure(&format!("stored_{name}"), stored);
     }
@@ -196,7 +196,7 @@ async fn one_publish(client: &Client) -> Result<(), ErrorCode> {
     results.into_iter().try_for_each(|result| result.map(drop).map_err(|error| error.code()))
 }
 
-/// Waits until something holds.
+/// Polls until a condition holds.
 pub(crate) async fn until<F: Future<Output = Result<bool>>>(what: &str, mut holds: impl FnMut() -> F) -> Result<()> {
     found(what, || {
         let holds = holds();
@@ -205,7 +205,7 @@ pub(crate) async fn until<F: Future<Output = Result<bool>>>(what: &str, mut hold
     .await
 }
 
-/// Waits until something is found.
+/// Polls until `find` returns a value.
 pub(crate) async fn found<T, F: Future<Output = Result<Option<T>>>>(
     what: &str,
     mut find: impl FnMut() -> F,
@@ -215,15 +215,15 @@ pub(crate) async fn found<T, F: Future<Output = Result<Option<T>>>>(
         match find().await {
             Ok(Some(found)) => return Ok(found),
             Err(error) if Instant::now() > deadline => return Err(error.context(format!("wait until {what}"))),
-            _ if Instant::now() > deadline => bail!("after {TIMEOUT:?} it does not hold that {what}"),
+            _ if Instant::now() > deadline => bail!("timed out after {TIMEOUT:?} waiting until {what}"),
             _ => tokio::time::sleep(Duration::from_millis(200)).await,
         }
     }
 }
 
-/// A producer and a consumer that never stop.
+/// A background producer and consumer.
 struct Load {
-    going: Arc<AtomicBool>,
+    going/*=>running*/: Arc<AtomicBool>,
     acked: Arc<AtomicU64>,
     producer: weft_sdk::Producer,
     publishing: tokio::task::JoinHandle<Result<()>>,
@@ -241,7 +241,7 @@ impl Load {
             let acked = acked.clone();
             async move {
                 loop {
-                    let delivery = consumer.next().await.context("the consumer goes on")?;
+                    let delivery = consumer.next().await.context("consume")?;
                     delivery.handle.ack();
                     acked.fetch_add(1, Ordering::Relaxed);
                 }
@@ -270,7 +270,7 @@ impl Load {
         self.producer.published().events
     }
 
-    /// Ends both; returns how many events have a receipt.
+    /// Stops both once all events are consumed. Returns the number of events with a receipt.
     async fn stop(self) -> Result<u64> {
         self.going.store(false, Ordering::Relaxed);
         self.publishing.await??;
@@ -293,27 +293,27 @@ impl Load {
 
 /// A small file system in memory.
 struct Disk {
-    folder: TempDir,
+    folder/*=>directory*/: TempDir,
 }
 
 impl Disk {
-    /// `None`: this process may not mount.
+    /// Returns `None` if this process may not mount.
     fn mount() -> Result<Option<Disk>> {
-        let folder = TempDir::with_prefix("weft-e2e-disk-").context("make a folder for a disk")?;
+        let folder = TempDir::with_prefix("weft-e2e-disk-").context("create a directory for a disk")?;
         let size = format!("size={DISK_BYTES}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder.path()).output();
         Ok(mounted.is_ok_and(|output| output.status.success()).then_some(Disk { folder }))
     }
 
-    /// Takes all the room there is; returns the file that holds it. In one step: what the node gives back when it finds its
-    /// disk full is there for its journal.
+    /// Takes all free space and returns the file that holds it. It allocates once, so that the ballast that the node
+    /// releases on a full disk stays available for its journal.
     fn fill(&self) -> Result<PathBuf> {
         let path = self.folder.path().join("filler");
         let file = File::create(&path)?;
         let mut free = u64::MAX;
         loop {
-            let disk = rustix::fs::fstatvfs(&file).context("ask how full a disk is")?;
-            // More than at the last try is what the node has given back.
+            let disk = rustix::fs::fstatvfs(&file).context("query a disk's free space")?;
+            // Any increase since the last attempt is space that the node has released.
             free = free.min(disk.f_bavail * disk.f_frsize);
             if free == 0 {
                 return Ok(path);

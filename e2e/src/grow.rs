@@ -1,5 +1,4 @@
-//! P10: a cluster grows, is drained, loses nodes in order and gets others in their place under calls and events, and no client
-//! sees an error.
+//! P10: nodes join and are drained, removed and replaced under calls and events. No client may see an error.
 
 use std::time::{Duration, Instant};
 
@@ -11,17 +10,17 @@ use crate::beside;
 use crate::quiet::under_load;
 use crate::report::Report;
 
-/// How long a removed node may take to end by itself.
+/// How long a removed node may take to exit.
 const ENDED_MAX: Duration = Duration::from_secs(180);
 
-/// Ways to spoil it; each must make the check fail.
+/// Faults to inject; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     /// A node is killed and removed, not drained.
     Abrupt,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
@@ -43,40 +42,40 @@ async fn change(abrupt: bool, cluster: &mut Cluster, report: &mut Report) -> Res
     let began = Instant::now();
     cluster.grow(1).await.context("a fourth node joins")?;
     timed("join", began);
-    // Asked of a node that stays throughout.
+    // Send all commands to a node that is never removed.
     let stays = cluster.addresses().swap_remove(2);
-    let ask = |args: &[&str]| -> Result<Value> {
-        let said = weft(&[&["--server", &stays, "--json", "cluster"], args].concat())?;
-        serde_json::from_str(said.lines().last().context("an answer")?).context("JSON")
+    let cli = |args: &[&str]| -> Result<Value> {
+        let output = weft(&[&["--server", &stays, "--json", "cluster"], args].concat())?;
+        serde_json::from_str(output.lines().last().context("no output")?).context("JSON")
     };
 
-    // The first node founded the cluster, leads, votes, and is the home of an instance.
+    // The first node bootstrapped the cluster, leads shards, votes, and is the home of an instance.
     let began = Instant::now();
     if abrupt {
         cluster.kill(0)?;
     }
-    let drained = if abrupt { Value::Null } else { ask(&["drain", "n1"])? };
+    let drained = if abrupt { Value::Null } else { cli(&["drain", "n1"])? };
     timed("drain", began);
-    let member = ask(&["members"])?;
-    let held = |name: &str, what: &str| {
+    let member = cli(&["members"])?;
+    let held = |name: &str, field: &str| {
         let members = member.as_array().into_iter().flatten();
-        members.filter(|member| member["name"] == name).map(|member| member[what].as_u64().unwrap_or(0)).sum::<u64>()
+        members.filter(|member| member["name"] == name).map(|member| member[field].as_u64().unwrap_or(0)).sum::<u64>()
     };
     ensure!(abrupt || drained["moved"].as_u64() > Some(0), "nothing moved: {drained}");
     ensure!(
         abrupt || held("n1", "replicas") + held("n1", "instances") == 0,
         "n1 is drained and holds something: {member}"
     );
-    ask(&["remove", "n1"])?;
+    cli(&["remove", "n1"])?;
     if !abrupt {
         let code = cluster.ended(0, ENDED_MAX).await.context("a node that is removed stops")?;
         ensure!(code == 0, "a node that was removed ended with code {code}");
     }
     cluster.wait_healthy(ENDED_MAX).await.context("after the removal")?;
-    let twice = ask(&["remove", "n1"]).err().context("a node was removed twice")?;
+    let twice = cli(&["remove", "n1"]).err().context("a node was removed twice")?;
     ensure!(twice.to_string().contains("there is no node"), "{twice:#}");
 
-    // n5 takes the place of n2: told before it joins, so that each replica moves once.
+    // Replace n2 with n5. Start the replacement before n5 joins, so that each replica moves only once.
     let began = Instant::now();
     let replacing = tokio::task::spawn_blocking({
         let stays = stays.clone();
@@ -89,19 +88,19 @@ async fn change(abrupt: bool, cluster: &mut Cluster, report: &mut Report) -> Res
     timed("replace", began);
     cluster.wait_healthy(ENDED_MAX).await.context("after the replacement")?;
 
-    let shards = ask(&["shards"])?;
+    let shards = cli(&["shards"])?;
     let first = shards[0]["replicas"][0].as_str().context("a replica")?.to_owned();
     let mut transferred = 0;
     for shard in shards.as_array().into_iter().flatten().take(8) {
         let number = shard["shard"].to_string();
         if shard["replicas"].as_array().is_some_and(|held| held.iter().any(|name| *name == first.as_str())) {
-            // A successor that is busy with its new replicas may let its time pass: the old leader leads on.
-            transferred += usize::from(ask(&["transfer", &number, &first]).is_ok());
+            // A transfer may time out if the successor is busy with its new replicas. The old leader then stays.
+            transferred += usize::from(cli(&["transfer", &number, &first]).is_ok());
         }
     }
-    ensure!(transferred > 0, "no shard was handed to {first}");
+    ensure!(transferred > 0, "no shard was transferred to {first}");
     let began = Instant::now();
-    let done = ask(&["rebalance", "--watch"])?;
+    let done = cli(&["rebalance", "--watch"])?;
     ensure!(done["event"] == "done", "the last line of --watch is {done}");
     timed("rebalance", began);
     cluster.wait_healthy(ENDED_MAX).await.context("after the rebalancing")?;

@@ -1,4 +1,5 @@
-//! Events over HTTP through three nodes: by the CloudEvents SDKs of Python and JavaScript, by Node's fetch, by clients that break the rules, and to webhooks.
+//! Events over HTTP through three nodes, with the CloudEvents SDKs of Python and JavaScript, Node's fetch, clients that
+//! violate HTTP, and webhooks.
 
 use std::time::Duration;
 
@@ -13,37 +14,37 @@ use crate::report::{Case, Report};
 const CASES: usize = 7 + 2 + 9 + 2 + 5 + 1;
 /// The packages that `http_client.js` and `tus_client.js` import.
 pub(crate) const PACKAGES: [&str; 2] = ["cloudevents@10.0.0", "tus-js-client@4.3.1"];
-/// How long a node that was killed may be there.
+/// How long a killed node may take to exit.
 const ENDED_MAX: Duration = Duration::from_secs(10);
 /// How long the nodes may take to agree again.
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 
-/// Ways to spoil what clients do; each must make the check fail.
+/// Faults to inject into the clients; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// What is read back is compared with other events.
+    /// The events that are read back are compared with different ones.
     Data,
-    /// A browser comes back without the id of its last event.
+    /// A browser reconnects without the ID of its last event.
     Resume,
-    /// A webhook says that it has handled an event, and has not.
+    /// A webhook reports success for an event that it has not handled.
     Webhook,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     frame: crate::frame::Args<Break>,
-    /// MiB of the file in whose upload a node is killed.
+    /// The size in MiB of the upload during which a node is killed.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(64..=4096))]
     upload_mib: u32,
 }
 
 /// Runs the check.
 pub(crate) async fn run(Args { frame: args, upload_mib }: Args) -> Report {
-    let spoil = args.spoil();
+    let fault = args.spoil();
     beside::python("http", args.how, args.keep, async |python, _, cluster, report| {
-        check(python, cluster, &spoil, upload_mib, report).await
+        check(python, cluster, &fault, upload_mib, report).await
     })
     .await
 }
@@ -51,7 +52,7 @@ pub(crate) async fn run(Args { frame: args, upload_mib }: Args) -> Report {
 async fn check(
     python: &Python,
     cluster: &mut Cluster,
-    spoil: &str,
+    fault: &str,
     upload_mib: u32,
     report: &mut Report,
 ) -> Result<()> {
@@ -59,17 +60,17 @@ async fn check(
     for (topic, partitions) in [("web", "1"), ("fetched", "4"), ("sent", "1"), ("files", "4"), ("tus", "1")] {
         weft(&["--server", &nodes[0], "topic", "create", topic, "--partitions", partitions])?;
     }
-    let spoiled = format!("--spoil={spoil}");
-    let mut cases: Vec<Case> = python.program("http_client.py", &["--address", &nodes[0], &spoiled])?.lines()?;
-    cases.extend(python.node_with(&PACKAGES, "http_client.js", &[&nodes[1], &nodes[2], spoil])?.lines::<Case>()?);
-    let to_hook: Vec<&str> = std::iter::once(&spoiled).chain(&nodes).map(String::as_str).collect();
+    let fault_flag = format!("--spoil={fault}");
+    let mut cases: Vec<Case> = python.program("http_client.py", &["--address", &nodes[0], &fault_flag])?.lines()?;
+    cases.extend(python.node_with(&PACKAGES, "http_client.js", &[&nodes[1], &nodes[2], fault])?.lines::<Case>()?);
+    let to_hook: Vec<&str> = std::iter::once(&fault_flag).chain(&nodes).map(String::as_str).collect();
     cases.extend(python.program("webhooks.py", &to_hook)?.lines::<Case>()?);
     cases.extend(python.program("webhook_pauses.py", &[&nodes[0]])?.lines::<Case>()?);
     cases.extend(python.node_with(&PACKAGES, "tus_client.js", &[&nodes[1]])?.lines::<Case>()?);
-    // It kills its first node.
+    // `uploads.py` kills the first node.
     let pid = cluster.pids().first().context("the first node runs")?.to_string();
     let size = format!("--mib={upload_mib}");
-    let upload = ["--pid", &pid, &size, &spoiled, &nodes[0], &nodes[1], &nodes[2]];
+    let upload = ["--pid", &pid, &size, &fault_flag, &nodes[0], &nodes[1], &nodes[2]];
     cases.extend(python.program("uploads.py", &upload)?.lines::<Case>()?);
     ensure!(cluster.ended(0, ENDED_MAX).await.is_err(), "the node was not killed");
     cluster.start_node(0)?;

@@ -1,4 +1,4 @@
-//! The test suites of others against three nodes. Go builds them; `interop.py` runs them.
+//! Third-party test suites against three nodes. Go builds them, and `interop.py` runs them.
 
 use std::path::{Path, PathBuf};
 
@@ -17,19 +17,19 @@ const CONFORMANCE: &str = "connectrpc.com/conformance v1.0.7";
 /// h2spec, gRPC's cases over one and two hops, and the conformance suite. Each installed proxy adds one.
 const CASES_MIN: usize = 4;
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     /// The servers of the suites are not registered.
     Unregistered,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let spoil = args.spoil();
+    let fault = args.spoil();
     let programs = match programs() {
         Ok(programs) => programs,
         Err(error) => {
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: Args) -> Report {
         }
     };
     beside::python("interop", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &programs, &spoil, cluster, report)
+        check(python, folder, &programs, &fault, cluster, report)
     })
     .await
 }
@@ -48,7 +48,7 @@ fn check(
     python: &Python,
     folder: &Path,
     programs: &Path,
-    spoil: &str,
+    fault: &str,
     cluster: &Cluster,
     report: &mut Report,
 ) -> Result<()> {
@@ -56,10 +56,10 @@ fn check(
     let nodes = cluster.addresses().join(",");
     let [weft, programs, folder] = [&weft, programs, folder].map(|path| path.to_str().context("a plain name"));
     let arguments =
-        ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", spoil];
+        ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", fault];
     let cases: Vec<Case> = python.program("interop.py", &arguments)?.lines()?;
     report.check(cases.len() >= CASES_MIN, || format!("{} cases ran, not at least {CASES_MIN}", cases.len()));
-    // Each says its score, and proxies that are not installed say nothing.
+    // Each suite reports its score. Proxies that are not installed report nothing.
     for Case { case, passed, why } in cases {
         report.check(passed, || format!("{case}: {why}"));
         report.figure(&case, why);
@@ -67,7 +67,7 @@ fn check(
     Ok(())
 }
 
-/// The folder with the programs of the suites.
+/// Builds the suites' programs if necessary, and returns their directory.
 fn programs() -> Result<PathBuf> {
     let versions = [H2SPEC, GRPC, CONFORMANCE].map(|module| module.rsplit(' ').next().unwrap_or_default());
     let folder = go::cache()?.join(format!("interop-{}", versions.join("-")));

@@ -1,5 +1,5 @@
-//! Python's own HTTP client through a node: Weft's API and a gRPC service, with JSON and gRPC-Web. And whether the OpenAPI document
-//! says how they answer.
+//! Weft's API and a gRPC service over JSON and gRPC-Web, with Python's standard HTTP client. Also checks the responses
+//! against the OpenAPI document.
 
 use std::path::Path;
 
@@ -16,29 +16,29 @@ const CASES: usize = 14 + 2 + 3 + 1;
 /// The packages that `openapi_types.js` runs.
 pub(crate) const PACKAGES: [&str; 2] = ["typescript@5.9.3", "openapi-typescript@7.13.0"];
 
-/// Ways to spoil what is called; each must make the check fail.
+/// Faults to inject; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// The instance leaves out the first byte of the data.
+    /// The instance omits the first byte of the data.
     Data,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let spoil = args.spoil();
+    let fault = args.spoil();
     beside::python("json", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &spoil, cluster, report).await
+        check(python, folder, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, folder: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let server = python.server("json", folder, spoil)?;
-    // Its home is node 2, and the client talks to node 1.
+    let server = python.server("json", folder, fault)?;
+    // The instance's home is node 2, and the client connects to node 1.
     weft(&["--server", &nodes[1], "service", "register", SERVICE, "--address", &server.address, "--check", "grpc"])?;
     callable(&nodes, SERVICE, 1).await?;
     let mut cases: Vec<Case> = Vec::new();

@@ -1,4 +1,4 @@
-//! Clusters of real processes, for checks and for benchmarks.
+//! Starts clusters of real `weft` processes, for the end-to-end checks and the benchmarks.
 
 pub mod cluster;
 pub mod machine;

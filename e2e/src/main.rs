@@ -1,12 +1,24 @@
-//! End-to-end checks: real processes, real sockets, real disks, kill -9.
+//! End-to-end checks with real processes, sockets and disks. `cargo xtask e2e` runs them.
 //!
-//! Each check prints one JSON line at its end and exits with 1 if it failed. `--break NAME` spoils its input; a
-//! check that passes then is itself broken.
+//! Each subcommand is one check, in the module of the same name. A typical check starts a `weft_e2e::cluster::Cluster`
+//! on loopback, drives it with the Rust SDK, the CLI or third-party clients, and injects faults such as `kill -9`.
+//! `harness` holds the common flags and runs a check against a cluster, and `python` starts the Python and Node.js
+//! programs.
+//!
+//! A check collects failures and measurements in a `report::Report`. It prints the report as one line of JSON, and
+//! exits with status 1 if it failed. A failed check keeps its nodes' directories and logs.
+//!
+//! `--break NAME` injects a fault that must make the check fail, which proves that it can.
+//! `xtask/src/stages/e2e_checks.rs` lists each fault with a part of the failure message that it must cause, so keep the
+//! two in step.
+//!
+//! Checks run concurrently on a loaded machine. Take ports from `weft_e2e::ports`, and wait for conditions instead of
+//! fixed times.
 
 mod access;
 mod backup;
 mod behaviour;
-mod beside;
+mod beside/*=>python_harness*/;
 mod bytes_codec;
 mod command_line;
 mod console;
@@ -14,7 +26,7 @@ mod containers;
 mod drain;
 mod faults;
 mod flights;
-mod frame;
+mod frame/*=>harness*/;
 mod full;
 mod go;
 mod grow;
@@ -27,12 +39,12 @@ mod kubernetes;
 mod mesh;
 mod observe;
 mod python;
-mod quiet;
+mod quiet/*=>steady_load*/;
 mod report;
 mod retention;
 mod sdk;
 mod sdk_driver;
-mod stories;
+mod stories/*=>examples*/;
 mod thrift;
 mod tls;
 mod tools;
@@ -53,18 +65,19 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Check {
-    /// 336,776 events through three nodes, two of which are killed on the way.
+    /// 336,776 events through three nodes, two of which are killed meanwhile.
     Flights(flights::Args),
     /// Python's gRPC client and server through three nodes, while an instance and a node are killed.
     Grpc(grpc::Args),
-    /// Suites of others: h2spec, gRPC's interoperability cases, also behind other proxies, and Connect's conformance suite.
+    /// Third-party suites: h2spec, gRPC's interoperability cases (also behind other proxies), and Connect's conformance
+    /// suite.
     Interop(interop::Args),
     /// Weft's API and a gRPC service by JSON and gRPC-Web, over HTTP/1.1.
     Json(json::Args),
-    /// Thrift clients and servers in Python, Node.js and Rust through three nodes, each speaking in its own way, while an
-    /// instance is killed.
+    /// Thrift clients and servers in Python, Node.js and Rust, with different protocols and transports, through three
+    /// nodes while an instance is killed.
     Thrift(thrift::Args),
-    /// Six Kafka clients and Kafka's own tools, with TLS and SASL, beside bad input, and while nodes are killed and restarted.
+    /// Six Kafka clients and Kafka's own tools, with TLS, SASL and bad input, while nodes are killed and restarted.
     Kafka(kafka::Args),
     /// Events over HTTP by a CloudEvents SDK, by fetch, and by clients that break the rules of HTTP.
     Http(http::Args),
@@ -79,52 +92,53 @@ enum Check {
     /// The Rust SDK's driver, which `sdk` starts.
     #[command(hide = true)]
     SdkDriver,
-    /// TLS on the ports for clients and operators, with certificates that are replaced under load.
+    /// TLS on the client and admin ports, with certificate rotation under load.
     Tls(tls::Args),
-    /// Access that is enforced at every door, and a token that is revoked.
+    /// Access control on every listener, including token revocation.
     Access(access::Args),
-    /// A cluster that burns down and comes back from its backup, while nodes are killed.
+    /// Backup of a cluster and restore into a new one, while nodes are killed.
     Backup(backup::Args),
     /// Random cluster states are backed up and restored, and clients observe the same afterwards.
     BackupRoundTrip(backup::round_trip::Args),
     /// Backups to an S3 store whose responses stall, through proxies, and under unusual prefixes.
     BackupS3,
-    /// The stories of `examples`: Thrift programs in three languages, and what Weft promises them.
+    /// The programs in `examples`: Thrift programs in three languages, and the guarantees that they rely on.
     #[command(visible_alias = "examples")]
     Stories(stories::Args),
-    /// Every page of the console in headless Chromium, and what a person does there.
+    /// Every page of the console and its user actions, in headless Chromium.
     Console(console::Args),
     /// Metrics, dashboards, alerts, traces and `weft check`, before and after a node is killed.
     Observe(observe::Args),
-    /// All three nodes restarted in turn under calls and events: no error.
+    /// A rolling restart of three nodes under load, without client errors.
     Drain(drain::Args),
-    /// Three containers replaced in turn under calls and events: no error.
+    /// A rolling replacement of three containers under load, without client errors.
     Containers(containers::Args),
-    /// Nodes join, are drained, removed and replaced under calls and events: no error.
+    /// Nodes join and are drained, removed and replaced under load, without client errors.
     Grow(grow::Args),
-    /// Three nodes of the previous version upgraded in turn, taken back, and upgraded again, under calls and events.
+    /// A rolling upgrade of three nodes from the previous version, a rollback and a second upgrade, under load.
     Upgrade(upgrade::Args),
-    /// Odd faults: old and damaged data folders, clients that take all descriptors.
+    /// Unusual faults, such as old or corrupt data directories and exhausted file descriptors.
     Faults(faults::Args),
-    /// Disks that fill at once, one and then all: no node ends, nothing is lost, and all goes on when there is room.
+    /// One disk and then all disks fill suddenly. No node exits, nothing is lost, and the cluster resumes once space is
+    /// free.
     Full(full::Args),
-    /// A topic that may hold little gets much: the disks stay small, and a group goes on, while nodes are killed.
+    /// Size-based retention keeps disks small and a group consuming, while nodes are killed.
     Retention(retention::Args),
-    /// Events that are refused: tried again, given up, listed, and tried once more, while an owner is killed.
+    /// Retries, dead letters and other event features, while a shard leader is killed.
     Work(work::Args),
-    /// The Helm chart on a real Kubernetes API: installed, killed, rolled, grown, shrunk, a volume lost.
+    /// The Helm chart on a real Kubernetes API: installation, crashes, rolling updates, scaling and a lost volume.
     Kubernetes(kubernetes::Args),
-    /// The Helm chart rendered without a cluster, with values that are right and wrong.
+    /// The Helm chart rendered without a cluster, with valid and invalid values.
     Chart,
-    /// The command line against a real node, and what signals do to its processes.
+    /// The CLI against a real node, and the signal handling of its processes.
     CommandLine,
-    /// Installs what the other checks need beside Weft.
+    /// Installs the tools that the other checks need.
     Tools,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // What the SDK warns of, beside what the checks say.
+    // Show the SDK's warnings alongside the checks' output.
     let levels = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
     tracing_subscriber::fmt().with_env_filter(levels).with_writer(std::io::stderr).init();
     match Args::parse().check {

@@ -1,4 +1,4 @@
-//! The programs of this folder in Python and Node.js: ordinary servers and clients of gRPC and Thrift.
+//! Runs the Python and Node.js programs of the checks, which are ordinary gRPC, Thrift and HTTP servers and clients.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -14,114 +14,116 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
 use weft_e2e::machine::{in_ci, in_target, run};
 
-/// How long a client that goes on may take to say what is waited for.
-const SAID_MAX: Duration = Duration::from_secs(120);
-/// What the programs import.
+/// The longest wait for expected output from a running client.
+const SAID_MAX/*=>OUTPUT_TIMEOUT*/: Duration = Duration::from_secs(120);
+/// The modules that the programs need.
 const IMPORTS: &str = "import cloudevents, grpc, grpc_status, grpc_health, grpc_reflection, grpc_tools, gunicorn, kubernetes_validate, openapi_spec_validator, schemathesis, thrift, thriftpy2, websockets";
 
-/// A Python that has what the programs need.
+/// A Python interpreter that has all required packages.
 pub(crate) struct Python(PathBuf);
 
 impl Python {
-    /// Finds one, or makes a virtual environment in the target folder.
+    /// Finds a suitable interpreter, or creates a virtual environment in the target directory.
     ///
     /// # Errors
-    /// It can neither be found nor made: why.
+    /// There is no suitable interpreter, and the installation failed.
     pub(crate) fn find() -> Result<Python> {
-        let folder = own_folder()?;
-        let own = folder.join("bin/python");
-        let theirs = PathBuf::from("python3");
-        let whole = folder.join("whole.txt");
-        // To import everything takes seconds, for each check.
-        if fs::read_to_string(&whole).is_ok_and(|made| made_of(&own).is_ok_and(|now| made == now)) {
+        let directory = own_folder()?;
+        let own = directory.join("bin/python");
+        let system = PathBuf::from("python3");
+        let stamp = directory.join("whole.txt");
+        // The stamp file avoids importing all modules in every check, which takes seconds.
+        if fs::read_to_string(&stamp).is_ok_and(|recorded| made_of(&own).is_ok_and(|current| recorded == current)) {
             return Ok(Python(own));
         }
-        if fits(&theirs) {
-            return Ok(Python(theirs));
+        if fits(&system) {
+            return Ok(Python(system));
         }
-        eprintln!("no Python with gRPC and Thrift is here: making one in {}", folder.display());
+        eprintln!("found no Python with gRPC and Thrift: creating a virtual environment in {}", directory.display());
         install().context("install Python's gRPC and Thrift")?;
         ensure!(fits(&own), "{} was installed, but cannot `{IMPORTS}`", own.display());
-        fs::write(&whole, made_of(&own)?)?;
+        fs::write(&stamp, made_of(&own)?)?;
         Ok(Python(own))
     }
 
     fn command(&self, program: &str) -> Result<Command> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
         let mut command = Command::new(&self.0);
-        command.arg("-B").arg(folder.join(program));
+        command.arg("-B").arg(directory.join(program));
         Ok(command)
     }
 
-    /// Starts the server; it notes its calls in `directory/calls-NAME`.
-    pub(crate) fn server(&self, name: &str, directory: &Path, spoil: &str) -> Result<Server> {
-        self.server_on("127.0.0.1", name, directory, spoil)
+    /// Starts the gRPC server, which records its calls in `directory/calls-NAME`. `fault` is a fault to inject, or
+    /// empty.
+    pub(crate) fn server(&self, name: &str, directory: &Path, fault: &str) -> Result<Server> {
+        self.server_on("127.0.0.1", name, directory, fault)
     }
 
-    /// The same, on another of this machine's addresses.
-    pub(crate) fn server_on(&self, host: &str, name: &str, directory: &Path, spoil: &str) -> Result<Server> {
-        self.start("server.py", name, directory, spoil, &["--host", host])
+    /// Like `server`, but listens on the local address `host`.
+    pub(crate) fn server_on(&self, host: &str, name: &str, directory: &Path, fault: &str) -> Result<Server> {
+        self.start("server.py", name, directory, fault, &["--host", host])
     }
 
-    /// Starts a server program with more arguments; without a `--host` it listens on 127.0.0.1.
+    /// Starts a server program with extra arguments. Without `--host`, it listens on 127.0.0.1.
     pub(crate) fn start(
         &self,
         program: &str,
         name: &str,
         directory: &Path,
-        spoil: &str,
-        more: &[&str],
+        fault: &str,
+        arguments: &[&str],
     ) -> Result<Server> {
         let log = File::create(directory.join(format!("server-{name}.log")))?;
-        let host = if let ["--host", host] = more { *host } else { "127.0.0.1" };
+        let host = if let ["--host", host] = arguments { *host } else { "127.0.0.1" };
         let mut command = self.command(program)?;
         command
             .arg("--calls")
             .arg(directory.join(format!("calls-{name}")))
-            .args(["--name", name, "--spoil", spoil])
-            .args(more);
+            .args(["--name", name, "--spoil", fault])
+            .args(arguments);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
         let mut port = String::new();
-        BufReader::new(process.stdout.take().context("its stdout")?).read_line(&mut port)?;
+        BufReader::new(process.stdout.take().context("stdout is piped")?).read_line(&mut port)?;
         let port: u16 = port.trim().parse().with_context(|| format!("server {name} did not start"))?;
         Ok(Server { address: format!("{host}:{port}"), process })
     }
 
-    /// Checks Kubernetes objects, as YAML, against the schemas of a version; returns how many there were, and what is wrong.
+    /// Validates YAML manifests against the schemas of a Kubernetes version. Returns the number of objects and the
+    /// errors.
     pub(crate) fn manifests(&self, yaml: &str, kubernetes: &str) -> Result<(usize, Vec<String>)> {
         let mut command = self.command("manifests.py")?;
         let mut process = command.arg(kubernetes).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        process.stdin.take().context("its stdin")?.write_all(yaml.as_bytes())?;
+        process.stdin.take().context("stdin is piped")?.write_all(yaml.as_bytes())?;
         let output = process.wait_with_output()?;
-        ensure!(output.status.success(), "manifests.py ended with {}", output.status);
+        ensure!(output.status.success(), "manifests.py failed with {}", output.status);
         let mut lines: Vec<String> = String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect();
-        let count = lines.pop().context("it counts them")?.parse()?;
+        let count = lines.pop().context("manifests.py printed no count")?.parse()?;
         Ok((count, lines))
     }
 
-    /// Puts a `helm` into this file, for Linux on x86-64.
+    /// Installs a `helm` binary for Linux on x86-64 as `file`.
     pub(crate) fn helm(&self, file: &Path) -> Result<()> {
         run(self.command("helm.py")?.arg(file))
     }
 
-    /// Tells a story of `examples` with the programs that are built, on the ports from `first` on; `without`: leaving out the
-    /// commands that have these words.
+    /// Runs an example from `examples` with the built binaries, using the ports from `first` on. Commands that contain
+    /// `without` are skipped.
     ///
     /// # Errors
-    /// A promise of it did not hold.
-    pub(crate) fn story(&self, story: &str, first: u16, without: Option<&str>) -> Result<()> {
+    /// The example failed, or one of its guarantees did not hold.
+    pub(crate) fn story/*=>run_example*/(&self, example: &str, first: u16, without: Option<&str>) -> Result<()> {
         let built = std::env::current_exe().context("find this executable")?.with_file_name("");
         let mut command = Command::new(&self.0);
         command.arg("-B").arg(repository().join("examples/run.py")).args([
-            story,
+            example,
             "--port",
             &first.to_string(),
             "--bin",
         ]);
         command.arg(built).args(without.map(|words| format!("--without={words}"))).stdin(Stdio::null());
-        let mut process = command.stdout(Stdio::piped()).spawn().context("start the story")?;
+        let mut process = command.stdout(Stdio::piped()).spawn().context("start the example")?;
         let mut violated = None;
-        for line in BufReader::new(process.stdout.take().context("its stdout")?).lines().map_while(Result::ok) {
+        for line in BufReader::new(process.stdout.take().context("stdout is piped")?).lines().map_while(Result::ok) {
             println!("{line}");
             violated = violated.or(line.strip_prefix("✗ ").map(str::to_owned));
         }
@@ -129,34 +131,34 @@ impl Python {
         if let Some(guarantee) = violated {
             bail!("a guarantee does not hold: {guarantee}");
         }
-        ensure!(status.success(), "it ended with {status}");
+        ensure!(status.success(), "the example failed with {status}");
         Ok(())
     }
 
-    /// Installs the packages that a story lists in `PACKAGES`.
-    pub(crate) fn install_story_packages(&self, story: &str) -> Result<()> {
+    /// Installs the npm packages that an example lists in `PACKAGES`.
+    pub(crate) fn install_story_packages/*=>install_example_packages*/(&self, example: &str) -> Result<()> {
         const LIST_PACKAGES: &str = "import runpy, sys; print(*runpy.run_path(sys.argv[1]).get('PACKAGES', []))";
         let mut command = Command::new(&self.0);
         command
-            .args(["-B", "-c", LIST_PACKAGES, &format!("{story}/story.py")])
+            .args(["-B", "-c", LIST_PACKAGES, &format!("{example}/story.py")])
             .current_dir(repository().join("examples"));
         let output = command.stderr(Stdio::inherit()).output().context("start Python")?;
-        ensure!(output.status.success(), "cannot list the packages of the story {story}: {}", output.status);
+        ensure!(output.status.success(), "cannot list the packages of the example {example}: {}", output.status);
         let packages = String::from_utf8(output.stdout)?;
         self.node_tools(&packages.split_whitespace().collect::<Vec<_>>()).map(drop)
     }
 
-    /// Starts the client with these arguments.
+    /// Starts the gRPC client, `client.py`.
     pub(crate) fn client(&self, arguments: &[&str]) -> Result<Client> {
         self.program("client.py", arguments)
     }
 
-    /// Starts a program of `e2e/node`, with what `examples/tools.py` finds or installs for it.
+    /// Starts a program from `e2e/node`, with the dependencies that `examples/tools.py` finds or installs.
     pub(crate) fn node(&self, program: &str, arguments: &[&str]) -> Result<Client> {
         self.node_with(&[], program, arguments)
     }
 
-    /// The same, for a program that needs these packages of npm, too.
+    /// Like `node`, for a program that also needs the npm `packages`.
     pub(crate) fn node_with(&self, packages: &[&str], program: &str, arguments: &[&str]) -> Result<Client> {
         let mut command = Command::new("node");
         command.arg(repository().join("e2e/node").join(program)).args(arguments).envs(self.node_tools(packages)?);
@@ -164,17 +166,18 @@ impl Python {
         Ok(Client { process: command.spawn().context("start node")? })
     }
 
-    /// Finds or installs what programs in Node.js need, with these packages of npm, too; returns the variables that lead there.
+    /// Finds or installs the dependencies of the Node.js programs, plus the npm `packages`. Returns the environment
+    /// variables that locate them.
     pub(crate) fn node_tools(&self, packages: &[&str]) -> Result<HashMap<String, String>> {
         let target = std::env::current_exe().context("find this executable")?.with_file_name("..");
         let mut tools = Command::new(&self.0);
         tools.arg("-B").arg(repository().join("examples/tools.py")).arg(target).args(packages);
         let output = tools.stderr(Stdio::inherit()).output().context("start examples/tools.py")?;
-        ensure!(output.status.success(), "examples/tools.py ended with {}", output.status);
+        ensure!(output.status.success(), "examples/tools.py failed with {}", output.status);
         serde_json::from_slice(&output.stdout).context("read its variables")
     }
 
-    /// Starts a client program with these arguments.
+    /// Starts a Python client program.
     pub(crate) fn program(&self, program: &str, arguments: &[&str]) -> Result<Client> {
         let mut command = self.command(program)?;
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
@@ -182,15 +185,15 @@ impl Python {
     }
 }
 
-/// A server that runs; dropped, it is killed.
+/// A running server. Dropping it kills the process.
 pub(crate) struct Server {
-    /// Where it listens.
+    /// The listen address.
     pub(crate) address: String,
     process: Child,
 }
 
 impl Server {
-    /// kill -9.
+    /// Kills the process with SIGKILL, and reaps it.
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.process.kill().context("kill a server")?;
         self.process.wait().context("reap a server")?;
@@ -204,7 +207,7 @@ impl Drop for Server {
     }
 }
 
-/// A client that runs; dropped, it is killed.
+/// A running client. Dropping it kills the process.
 pub(crate) struct Client {
     process: Child,
 }
@@ -215,50 +218,50 @@ pub(crate) struct Call {
     pub(crate) id: String,
     /// A gRPC status by name.
     pub(crate) status: String,
-    /// Weft's error code, or what the status says.
+    /// Weft's error code, or else the status message.
     pub(crate) detail: String,
-    /// When it ended, in milliseconds since 1970.
+    /// The completion time, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
     pub(crate) took_ms: f64,
 }
 
 impl Client {
-    /// Reads what it prints as it comes: it goes on until its stdin is closed.
+    /// Collects the client's JSON lines in the background. The client runs until its stdin is closed.
     pub(crate) fn running<T: DeserializeOwned + Send + 'static>(mut self) -> Result<Running<T>> {
-        let stdin = self.process.stdin.take().context("its stdin")?;
+        let stdin = self.process.stdin.take().context("stdin is piped")?;
         let lines = Arc::new(Mutex::new(Vec::new()));
         let mut client = self;
-        let said = lines.clone();
-        let reading = tokio::task::spawn_blocking(move || client.read_into(&said));
+        let output = lines.clone();
+        let reading = tokio::task::spawn_blocking(move || client.read_into(&output));
         Ok(Running { stdin, lines, reading })
     }
 
-    fn read_into<T: DeserializeOwned>(&mut self, said: &Mutex<Vec<T>>) -> Result<()> {
-        for line in BufReader::new(self.process.stdout.take().context("its stdout is read once")?).lines() {
+    fn read_into<T: DeserializeOwned>(&mut self, output: &Mutex<Vec<T>>) -> Result<()> {
+        for line in BufReader::new(self.process.stdout.take().context("stdout was already taken")?).lines() {
             let line = line?;
             let line = serde_json::from_str(&line).with_context(|| format!("read {line:?}"))?;
-            said.lock().expect("nothing panics while it holds the lines").push(line);
+            output.lock().expect("nothing panics while it holds the lines").push(line);
         }
         let status = self.process.wait()?;
-        ensure!(status.success(), "the client ended with {status}");
+        ensure!(status.success(), "the client failed with {status}");
         Ok(())
     }
 
-    /// The first lines of a program that runs on.
+    /// Reads the first `count` JSON lines, and leaves the program running.
     pub(crate) fn first_lines<T: DeserializeOwned>(&mut self, count: usize) -> Result<Vec<T>> {
-        let output = BufReader::new(self.process.stdout.take().context("its stdout is read once")?);
+        let output = BufReader::new(self.process.stdout.take().context("stdout was already taken")?);
         let lines: Vec<T> =
             output.lines().take(count).map(|line| Ok(serde_json::from_str(&line?)?)).collect::<Result<_>>()?;
-        ensure!(lines.len() == count, "it ended after {} of {count} lines", lines.len());
+        ensure!(lines.len() == count, "the output ended after {} of {count} lines", lines.len());
         Ok(lines)
     }
 
-    /// Waits for its end and reads the lines that it has printed.
+    /// Waits for the client to exit, and returns the JSON lines that it printed.
     pub(crate) fn lines<T: DeserializeOwned>(mut self) -> Result<Vec<T>> {
         let mut text = String::new();
-        self.process.stdout.take().context("its stdout is read once")?.read_to_string(&mut text)?;
+        self.process.stdout.take().context("stdout was already taken")?.read_to_string(&mut text)?;
         let status = self.process.wait()?;
-        ensure!(status.success(), "the client ended with {status}");
+        ensure!(status.success(), "the client failed with {status}");
         text.lines().map(|line| serde_json::from_str(line).with_context(|| format!("read {line:?}"))).collect()
     }
 }
@@ -270,8 +273,8 @@ impl Drop for Client {
     }
 }
 
-/// A client that goes on until it is told to end; dropped, it is told.
-pub(crate) struct Running<T> {
+/// A client whose output is being collected. Dropping it closes the client's stdin, which makes it exit.
+pub(crate) struct Running/*=>RunningClient*/<T> {
     stdin: ChildStdin,
     lines: Arc<Mutex<Vec<T>>>,
     reading: JoinHandle<Result<()>>,
@@ -282,22 +285,22 @@ impl<T> Running<T> {
         self.lines.lock().expect("nothing panics while it holds the lines")
     }
 
-    /// Waits until the lines that it has printed are as they should be.
+    /// Waits until the lines printed so far satisfy `holds`.
     ///
     /// # Errors
-    /// They are not in time, or it has ended.
+    /// The wait timed out, or the client exited.
     pub(crate) async fn until(&self, what: &str, holds: impl Fn(&[T]) -> bool) -> Result<()> {
         let began = Instant::now();
         while !holds(self.lines().as_slice()) {
-            ensure!(!self.reading.is_finished(), "a client has ended before {what}");
-            ensure!(began.elapsed() < SAID_MAX, "after {SAID_MAX:?} a client does not say that {what}");
+            ensure!(!self.reading.is_finished(), "a client exited before {what}");
+            ensure!(began.elapsed() < SAID_MAX, "timed out after {SAID_MAX:?} waiting until {what}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
     }
 
-    /// Has it end, and returns all that it has printed.
-    pub(crate) async fn end(self) -> Result<Vec<T>> {
+    /// Stops the client, and returns all lines that it printed.
+    pub(crate) async fn end/*=>finish*/(self) -> Result<Vec<T>> {
         let Running { stdin, lines, reading } = self;
         drop(stdin);
         reading.await??;
@@ -306,24 +309,24 @@ impl<T> Running<T> {
     }
 }
 
-/// The repository's folder.
+/// Returns the repository's root directory.
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn fits(python: &Path) -> bool {
+fn fits/*=>has_packages*/(python: &Path) -> bool {
     let mut command = Command::new(python);
     let status = command.args(["-c", IMPORTS]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     status.status().is_ok_and(|status| status.success())
 }
 
-/// A virtual environment in the target folder.
-fn own_folder() -> Result<PathBuf> {
+/// Returns the directory of the virtual environment.
+fn own_folder/*=>venv_directory*/() -> Result<PathBuf> {
     in_target("e2e-python")
 }
 
-/// What a virtual environment is made of: a version of Python, and packages.
-fn made_of(python: &Path) -> Result<String> {
+/// Returns the inputs of a virtual environment: the Python version and the requirements.
+fn made_of/*=>fingerprint*/(python: &Path) -> Result<String> {
     let version = Command::new(python).arg("--version").output().context("start Python")?;
     Ok(String::from_utf8(version.stdout)? + &fs::read_to_string(requirements())?)
 }
@@ -333,18 +336,18 @@ fn requirements() -> PathBuf {
 }
 
 fn install() -> Result<()> {
-    let folder = own_folder()?;
-    let make = |folder: &Path| run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(folder));
-    if let Err(error) = make(&folder) {
-        // Debian's python3 comes without venv. Packages of a person's own machine are not ours to change.
+    let directory = own_folder()?;
+    let create = |directory: &Path| run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(directory));
+    if let Err(error) = create(&directory) {
+        // Debian's python3 lacks venv. System packages are installed only in CI, never on a developer's machine.
         if !in_ci() {
-            return Err(error.context("make a virtual environment: python3 with its venv is needed"));
+            return Err(error.context("create a virtual environment: python3 with the venv module is required"));
         }
         run(Command::new("apt-get").args(["-q", "update"]))?;
         let packages = ["install", "-q", "-y", "--no-install-recommends", "python3", "python3-venv"];
         run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(packages))?;
-        make(&folder)?;
+        create(&directory)?;
     }
     let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"];
-    run(Command::new(folder.join("bin/python")).args(pip).arg(requirements()))
+    run(Command::new(directory.join("bin/python")).args(pip).arg(requirements()))
 }

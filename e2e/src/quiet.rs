@@ -1,4 +1,4 @@
-//! Calls and events at a fixed rate, from clients that must see no error whatever is done to the nodes in order (P10).
+//! A fixed-rate load of calls and events whose clients must see no error during planned operations on the nodes (P10).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,61 +17,61 @@ use crate::python::{Call, Python, Server};
 use crate::report::Report;
 
 const TOPIC: &str = "quiet";
-/// For events that are published one by one, by clients that send nothing again whose outcome they do not know.
+/// The topic for events that are published one per request, by clients that do not resend after an unknown outcome.
 const SINGLE_TOPIC: &str = "quiet-single";
 const PARTITIONS: u32 = 8;
-/// Calls and events a second, whatever the answers do.
+/// The rates of calls and events, independent of response times.
 const CALLS_PER_S: u32 = 500;
 const EVENTS_PER_S: u32 = 2_000;
-/// The same for events that are published one by one, by so many clients.
+/// The total rate of single-event publishes, and the number of clients that share it.
 const SINGLES_PER_S: u32 = 600;
 const SINGLE_CLIENTS: u32 = 12;
-/// How long the load runs before and after what is done to the nodes.
-const CALM: Duration = Duration::from_secs(1);
-/// How long the last events may take to be observed.
-const OBSERVED_MAX: Duration = Duration::from_secs(120);
-/// How long a request may take on a machine that has much to do. None may fail.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// How long the load runs before and after the operation.
+const CALM/*=>LOAD_MARGIN*/: Duration = Duration::from_secs(1);
+/// The longest wait for the observer to receive the last events.
+const OBSERVED_MAX/*=>OBSERVE_TIMEOUT*/: Duration = Duration::from_secs(120);
+/// The request timeout. It is long because no request may fail, even on a busy machine.
+const ANSWER_MAX/*=>REQUEST_TIMEOUT*/: Duration = Duration::from_secs(60);
 
-/// Does something to `nodes` under load, and reports what clients saw of it. The instances that are called listen on `host`,
-/// where the nodes reach them, and are registered here.
+/// Runs `operation` while `nodes` are under load, and reports what the clients saw. Starts and registers the called
+/// instances on `host`, which the nodes must be able to reach.
 pub(crate) async fn under_load(
     python: &Python,
-    folder: &Path,
+    directory: &Path,
     host: &str,
     nodes: &[String],
     report: &mut Report,
-    done: impl AsyncFnOnce(&mut Report) -> Result<()>,
+    operation: impl AsyncFnOnce(&mut Report) -> Result<()>,
 ) -> Result<()> {
-    let _servers = registered_servers(python, folder, host, nodes)?;
-    load(python, nodes, None, report, done).await
+    let _servers = registered_servers(python, directory, host, nodes)?;
+    load(python, nodes, None, report, operation).await
 }
 
 /// Starts and registers the two instances that the load calls.
-pub(crate) fn registered_servers(python: &Python, folder: &Path, host: &str, nodes: &[String]) -> Result<[Server; 2]> {
-    // Each instance has another home node, so that both move.
-    let servers = servers(python, folder, host)?;
+pub(crate) fn registered_servers(python: &Python, directory: &Path, host: &str, nodes: &[String]) -> Result<[Server; 2]> {
+    // The instances have different home nodes, so that two homes fail over.
+    let servers = servers(python, directory, host)?;
     for (server, node) in servers.iter().zip(nodes) {
         let address = &server.address;
-        // Not checked by gRPC: one that is only busy would be taken out.
+        // No gRPC health check, which would mark a merely busy instance as unhealthy.
         weft(&["--server", node, "service", "register", SERVICE, "--address", address])?;
     }
     Ok(servers)
 }
 
-/// The two instances that the load calls.
-pub(crate) fn servers(python: &Python, folder: &Path, host: &str) -> Result<[Server; 2]> {
-    Ok([python.server_on(host, "first", folder, "")?, python.server_on(host, "second", folder, "")?])
+/// Starts the two instances that the load calls.
+pub(crate) fn servers(python: &Python, directory: &Path, host: &str) -> Result<[Server; 2]> {
+    Ok([python.server_on(host, "first", directory, "")?, python.server_on(host, "second", directory, "")?])
 }
 
-/// The same as `under_load` where somebody else registers the two instances. Single events may fail with an error that contains
-/// `unknown_outcome`; they may or may not be stored.
+/// Like `under_load`, but the caller has registered the two instances. Single events may fail with an error that
+/// contains `unknown_outcome`; they may or may not be stored.
 pub(crate) async fn load(
     python: &Python,
     nodes: &[String],
     unknown_outcome: Option<&str>,
     report: &mut Report,
-    done: impl AsyncFnOnce(&mut Report) -> Result<()>,
+    operation: impl AsyncFnOnce(&mut Report) -> Result<()>,
 ) -> Result<()> {
     callable(nodes, SERVICE, 2).await?;
     let client = Client::connect(nodes.to_vec()).await.context("connect")?;
@@ -79,16 +79,16 @@ pub(crate) async fn load(
     client.topics().create(SINGLE_TOPIC, PARTITIONS).await.context("create the topic of single events")?;
     let observed = observe(client.clone(), TOPIC).await?;
     let observed_singles = observe(client.clone(), SINGLE_TOPIC).await?;
-    let going = Arc::new(AtomicBool::new(true));
-    let published = tokio::spawn(publish(client, going.clone()));
-    let singles = publish_singly(nodes, &going);
+    let running = Arc::new(AtomicBool::new(true));
+    let published = tokio::spawn(publish(client, running.clone()));
+    let singles = publish_singly(nodes, &running);
     let calling = call(python, nodes)?.running::<Call>()?;
-    calling.until("calls are answered", |calls| !calls.is_empty()).await?;
+    calling.until("the first call has completed", |calls| !calls.is_empty()).await?;
 
     tokio::time::sleep(CALM).await;
-    done(report).await?;
+    operation(report).await?;
     tokio::time::sleep(CALM).await;
-    going.store(false, Ordering::Relaxed);
+    running.store(false, Ordering::Relaxed);
     check_calls(&calling.end().await?, report);
     check_events("events", published.await??, observed, report).await?;
     let mut published = Published::default();
@@ -103,7 +103,7 @@ pub(crate) async fn load(
     check_events("single_events", published, observed_singles, report).await
 }
 
-/// Calls at a fixed rate through any of the nodes.
+/// Starts a client that calls at a fixed rate through any of the nodes.
 fn call(python: &Python, nodes: &[String]) -> Result<crate::python::Client> {
     let rate = CALLS_PER_S.to_string();
     let mut arguments = vec!["load", "--workers", "32", "--rate", &rate, "--prefix", "quiet"];
@@ -124,12 +124,12 @@ fn check_calls(calls: &[Call], report: &mut Report) {
     report.figure("call_ms", json!({"p50": at(0.5), "p99": at(0.99), "longest": times.last()}));
 }
 
-/// Events at a fixed rate; returns how many were confirmed.
-async fn publish(client: Client, going: Arc<AtomicBool>) -> Result<Published> {
+/// Publishes at a fixed rate until `running` is cleared, and returns the counts.
+async fn publish(client: Client, running: Arc<AtomicBool>) -> Result<Published> {
     let producer = client.producer(TOPIC).linger(Duration::from_millis(2)).open().await.context("open the producer")?;
     let started = tokio::time::Instant::now();
     let mut number = 0_u64;
-    while going.load(Ordering::Relaxed) {
+    while running.load(Ordering::Relaxed) {
         tokio::time::sleep_until(started + Duration::from_secs(number) / EVENTS_PER_S).await;
         producer.push(weft_sdk::event((number % 1_000).to_string(), number.to_string())).await.context("publish")?;
         number += 1;
@@ -140,18 +140,18 @@ async fn publish(client: Client, going: Arc<AtomicBool>) -> Result<Published> {
     Ok(Published { confirmed: published.events, unknown: 0, errors })
 }
 
-/// Requests with one event each, at a fixed rate, by clients that begin at different nodes.
-fn publish_singly(nodes: &[String], going: &Arc<AtomicBool>) -> Vec<JoinHandle<Result<Published>>> {
+/// Starts clients that publish one event per request at a fixed rate. Their server lists start at different nodes.
+fn publish_singly(nodes: &[String], running: &Arc<AtomicBool>) -> Vec<JoinHandle<Result<Published>>> {
     let publisher = |number: u32| {
         let mut servers = nodes.to_vec();
         servers.rotate_left(number as usize % nodes.len());
-        let going = going.clone();
+        let running = running.clone();
         tokio::spawn(async move {
             let client = Client::builder().servers(servers).timeout(ANSWER_MAX).connect().await.context("connect")?;
             let started = tokio::time::Instant::now();
             let mut sent = 0_u32;
             let mut published = Published::default();
-            while going.load(Ordering::Relaxed) {
+            while running.load(Ordering::Relaxed) {
                 let due = Duration::from_secs(1) * sent * SINGLE_CLIENTS / SINGLES_PER_S;
                 tokio::time::sleep_until(started + due).await;
                 sent += 1;
@@ -169,11 +169,11 @@ fn publish_singly(nodes: &[String], going: &Arc<AtomicBool>) -> Vec<JoinHandle<R
 }
 
 #[derive(Default)]
-struct Published {
+struct Published/*=>PublishCounts*/ {
     confirmed: u64,
     /// Events that failed with a permitted error, and may be stored.
     unknown: u64,
-    /// What clients were told, and how often.
+    /// The number of occurrences of each error.
     errors: BTreeMap<String, u64>,
 }
 
@@ -186,12 +186,12 @@ impl Published {
     }
 }
 
-/// Reads the topic from its beginning; the task's count is of events seen.
+/// Starts a task that reads the topic from its beginning and counts the events.
 async fn observe(client: Client, topic: &str) -> Result<Observed> {
     let mut observer = client.subscriber(topic).start(StartAt::Earliest).observe().await.context("observe")?;
     let (count, seen) = tokio::sync::watch::channel(0_u64);
     let task = tokio::spawn(async move {
-        while observer.next().await.context("the observer goes on")?.is_some() {
+        while observer.next().await.context("read the topic")?.is_some() {
             count.send_modify(|count| *count += 1);
         }
         Ok(())
@@ -199,7 +199,7 @@ async fn observe(client: Client, topic: &str) -> Result<Observed> {
     Ok(Observed { seen, task })
 }
 
-struct Observed {
+struct Observed/*=>ObserverTask*/ {
     seen: tokio::sync::watch::Receiver<u64>,
     task: JoinHandle<Result<()>>,
 }

@@ -1,4 +1,4 @@
-//! What a check says at its end.
+//! The result of a check: its figures, failures and exit code.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -7,12 +7,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use weft_e2e::machine::in_ci;
 
-/// What a client's program says of one thing that it has tried.
+/// The result of one test case, as printed by a client program.
 #[derive(Deserialize)]
 pub(crate) struct Case {
     pub(crate) case: String,
     pub(crate) passed: bool,
-    /// Why it has not.
+    /// The reason for a failure.
     pub(crate) why: String,
 }
 
@@ -27,9 +27,9 @@ pub(crate) struct Report {
 
 /// The exit code of a check that could not run: neither passed nor failed.
 const SKIPPED: u8 = 77;
-/// What a time may be, in parts of what it is to be.
+/// The factor by which a time may exceed its target.
 const TOLERANCE: f64 = 3.0;
-/// Failures that are printed; the rest is only counted.
+/// The number of failures that are printed. The rest are only counted.
 const FAILURES_SHOWN_MAX: usize = 10;
 
 impl Report {
@@ -42,11 +42,11 @@ impl Report {
         self.figures.insert(name.to_owned(), value.into());
     }
 
-    /// Adds the figure of something that is to take no more than `most`. The machine may have other work, and all of this check
-    /// runs on it: only a multiple of that is a failure.
-    pub(crate) fn aim(&mut self, name: &str, took: f64, most: f64) {
+    /// Records a time that has a target. The whole check shares one machine, which may be busy, so the check fails only
+    /// if the time exceeds `TOLERANCE` times the target.
+    pub(crate) fn aim/*=>against_target*/(&mut self, name: &str, took: f64, target: f64) {
         self.figure(name, took);
-        self.check(took <= most * TOLERANCE, || format!("{name} is {took}; {most} is the aim"));
+        self.check(took <= target * TOLERANCE, || format!("{name} is {took}; the target is {target}"));
     }
 
     /// Records a duration in seconds, and a failure if it exceeds a documented limit.
@@ -55,23 +55,23 @@ impl Report {
         self.check(took <= limit, || format!("{name} is {took:?}; the documented limit is {limit:?}"));
     }
 
-    /// Notes a failure.
+    /// Records a failure.
     pub(crate) fn fail(&mut self, what: impl Into<String>) {
         self.failures.push(what.into());
     }
 
-    /// Notes a failure unless `holds`.
+    /// Records a failure unless `holds`.
     pub(crate) fn check(&mut self, holds: bool, what: impl FnOnce() -> String) {
         if !holds {
             self.fail(what());
         }
     }
 
-    /// Notes the cases of a client's program, of which there are to be `wanted`: one that has ended early has not passed.
-    pub(crate) fn cases(&mut self, cases: Vec<Case>, wanted: usize) {
+    /// Records the cases of a client program. Their number must be `expected`, so a program that exits early fails.
+    pub(crate) fn cases(&mut self, cases: Vec<Case>, expected: usize) {
         let before = self.figures.get("cases").and_then(Value::as_u64).unwrap_or(0);
         self.figure("cases", before + cases.len() as u64);
-        self.check(cases.len() == wanted, || format!("{} cases ran, not {wanted}", cases.len()));
+        self.check(cases.len() == expected, || format!("{} cases ran, not {expected}", cases.len()));
         for Case { case, passed, why } in cases {
             self.check(passed, || format!("case {case}: {why}"));
         }

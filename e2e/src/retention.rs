@@ -1,5 +1,6 @@
-//! A topic that may hold little gets much: the disks stay small, a group goes on through the death of an owner, and where the
-//! partitions begin survives a restart of all nodes. Another one keeps each key's newest event: it is as small as its keys.
+//! Retention and compaction. A topic receives far more than its size limit: disk usage stays bounded, a group continues
+//! after a leader is killed, and start offsets survive a restart of all nodes. A compacted topic shrinks to the newest
+//! event of each key.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,17 +20,17 @@ use crate::report::Report;
 const TOPIC: &str = "clicks";
 const GROUP: &str = "billing";
 const PARTITIONS: u64 = 2;
-/// What a partition may hold, and what comes: ten times as much.
+/// The retention limit per partition. Each partition receives ten times as much.
 const KEPT: &str = "4MiB";
 const KEPT_BYTES: u64 = 4 << 20;
 const EVENT_BYTES: usize = 16 << 10;
 const EVENTS: u64 = 5_000;
-/// The topic that is compacted, how many keys it has, and what is left of each partition: the segment that grows, one that does not any
-/// more, and the keys.
+/// The compacted topic, its number of keys, and the size limit per partition after compaction, which allows for the
+/// active segment, one sealed segment and the keys.
 const PRICES: &str = "prices";
 const KEYS: u64 = 20;
-const LEFT_BYTES: u64 = 3 << 20;
-/// What is let go leaves the disk some checkpoints later: they are made small and frequent.
+const LEFT_BYTES/*=>COMPACTED_BYTES_MAX*/: u64 = 3 << 20;
+/// Trimmed data leaves the disk only after some checkpoints, so checkpoints are small and frequent.
 const SETTINGS: [(&str, &str); 6] = [
     ("WEFT_STORAGE__SEGMENT_BYTES", "1 MiB"),
     ("WEFT_SHARDS__RETENTION_INTERVAL", "500ms"),
@@ -40,14 +41,14 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     /// The topic keeps all its events.
     Keep,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
 /// Runs the check.
@@ -63,9 +64,9 @@ pub(crate) async fn run(args: Args) -> Report {
     report
 }
 
-async fn check(how: Option<Break>, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(fault: Option<Break>, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let kept = if matches!(how, Some(Break::Keep)) { "0" } else { KEPT };
+    let kept = if matches!(fault, Some(Break::Keep)) { "0" } else { KEPT };
     weft(&["--server", &nodes[0], "topic", "create", TOPIC, "--partitions", "2", "--retention-bytes", kept])?;
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     let consumer = client.subscriber(TOPIC).start(StartAt::Earliest).group(GROUP).await.context("join the group")?;
@@ -73,52 +74,52 @@ async fn check(how: Option<Break>, cluster: &mut Cluster, report: &mut Report) -
     let consuming = tokio::spawn(consume(consumer, handled.clone()));
 
     let killed = publish(&client, cluster).await?;
-    let most = files(cluster)?;
+    let peak_bytes = files(cluster)?;
     cluster.start_node(killed)?;
-    cluster.wait_healthy(HEALTHY_MAX).await.context("with the owner that was killed")?;
+    cluster.wait_healthy(HEALTHY_MAX).await.context("after restarting the killed leader")?;
     until("each partition holds no more than it may", || async {
-        let places = places(&client).await?;
-        Ok(places.iter().all(|place| place.bytes.is_some_and(|bytes| bytes <= KEPT_BYTES)))
+        let partitions = places(&client).await?;
+        Ok(partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= KEPT_BYTES)))
     })
     .await?;
     let limit = PARTITIONS * KEPT_BYTES;
-    until("the disks hold no more than the topic", || async { Ok(files(cluster)? <= limit) }).await?;
+    until("disk usage is within the retention limit", || async { Ok(files(cluster)? <= limit) }).await?;
     report.figure("published_mib", (EVENTS * EVENT_BYTES as u64) >> 20);
-    report.figure("files_mib_after_publishing", most >> 20);
+    report.figure("files_mib_after_publishing", peak_bytes >> 20);
     report.figure("files_mib", files(cluster)? >> 20);
 
-    until("the group has nothing left to do", || async { Ok(lag(&client).await? == 0) }).await?;
+    until("the group has no lag", || async { Ok(lag(&client).await? == 0) }).await?;
     ensure!(!consuming.is_finished(), "the consumer has ended");
 
     let before = ranges(&client).await?;
-    report.check(before.iter().all(|(start, end)| 0 < *start && start < end), || format!("they hold {before:?}"));
+    report.check(before.iter().all(|(start, end)| 0 < *start && start < end), || format!("unexpected offset ranges: {before:?}"));
     for index in 0..nodes.len() {
         cluster.kill(index)?;
     }
     (0..nodes.len()).try_for_each(|index| cluster.start_node(index))?;
-    cluster.wait_healthy(HEALTHY_MAX).await.context("after a restart of all")?;
+    cluster.wait_healthy(HEALTHY_MAX).await.context("after restarting all nodes")?;
     let after = ranges(&client).await?;
-    report.check(before == after, || format!("they held {before:?} before the restart, and {after:?} after it"));
+    report.check(before == after, || format!("the offset ranges were {before:?} before the restart, and {after:?} after it"));
 
     let code = refusal(&client).await?;
-    report.check(code == ErrorCode::OffsetTrimmed, || format!("an offset that is gone is refused with {code:?}"));
-    let had = handled.load(Ordering::Relaxed);
-    let held = after.iter().map(|(start, end)| end - start).sum::<u64>();
+    report.check(code == ErrorCode::OffsetTrimmed, || format!("a trimmed offset was rejected with {code:?}"));
+    let handled_before = handled.load(Ordering::Relaxed);
+    let retained = after.iter().map(|(start, end)| end - start).sum::<u64>();
     weft(&["--server", &nodes[0], "group", "seek", TOPIC, GROUP, "--to-start"])?;
-    until("the group has had all that is held once more", || async {
-        Ok(lag(&client).await? == 0 && handled.load(Ordering::Relaxed) >= had + held)
+    until("the group has consumed all retained events again", || async {
+        Ok(lag(&client).await? == 0 && handled.load(Ordering::Relaxed) >= handled_before + retained)
     })
     .await?;
     consuming.abort();
     compacted(&client, &nodes[0], report).await
 }
 
-/// A topic gets many values of few keys, and keeps the newest of each.
-async fn compacted(client: &Client, node: &str, report: &mut Report) -> Result<()> {
+/// Publishes many values for a few keys to a compacted topic, and checks that the newest value of each key remains.
+async fn compacted/*=>check_compaction*/(client: &Client, node: &str, report: &mut Report) -> Result<()> {
     weft(&["--server", node, "topic", "create", PRICES, "--partitions", "2", "--compacted"])?;
     let keyless = weft(&["--server", node, "publish", PRICES, "--data", "of what?"]);
-    let refused = keyless.as_ref().is_err_and(|error| format!("{error:#}").contains("needs a key"));
-    report.check(refused, || format!("an event without a key: {keyless:?}"));
+    let is_rejected = keyless.as_ref().is_err_and(|error| format!("{error:#}").contains("needs a key"));
+    report.check(is_rejected, || format!("an event without a key: {keyless:?}"));
     let producer = client.producer(PRICES).open().await.context("open a producer")?;
     let mut expected = BTreeMap::new();
     for number in 0..EVENTS / 2 {
@@ -129,9 +130,9 @@ async fn compacted(client: &Client, node: &str, report: &mut Report) -> Result<(
         producer.push(weft_sdk::event(key, data)).await.context("publish")?;
     }
     producer.close().await.context("close the producer")?;
-    until("the topic is as small as its keys", || async {
-        let places = client.topics().describe(PRICES).await?.partitions;
-        Ok(places.iter().all(|place| place.bytes.is_some_and(|bytes| bytes <= LEFT_BYTES)))
+    until("the topic is compacted", || async {
+        let partitions = client.topics().describe(PRICES).await?.partitions;
+        Ok(partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= LEFT_BYTES)))
     })
     .await?;
     let mut observer = client.subscriber(PRICES).start(StartAt::Earliest).until_end().observe().await?;
@@ -143,7 +144,7 @@ async fn compacted(client: &Client, node: &str, report: &mut Report) -> Result<(
         events += 1;
     }
     report.figure("compacted_events", events);
-    report.check(found == expected, || format!("{} of {KEYS} keys have another value", differing(&found, &expected)));
+    report.check(found == expected, || format!("{} of {KEYS} keys have a wrong value", differing(&found, &expected)));
     Ok(())
 }
 
@@ -151,16 +152,16 @@ fn differing(found: &BTreeMap<Vec<u8>, Vec<u8>>, expected: &BTreeMap<Vec<u8>, Ve
     expected.iter().filter(|(key, data)| found.get(*key) != Some(*data)).count()
 }
 
-/// Publishes all events; half-way the owner of a partition is killed. Returns which.
+/// Publishes all events, and kills a partition's leader halfway. Returns the index of that node.
 async fn publish(client: &Client, cluster: &mut Cluster) -> Result<usize> {
     let producer = client.producer(TOPIC).open().await.context("open a producer")?;
     let mut killed = None;
     for number in 0..EVENTS {
         if number == EVENTS / 2 {
             let names = cluster.names();
-            let index = found("a partition has an owner", || async {
-                let places = places(client).await?;
-                Ok(names.iter().position(|name| places.first().is_some_and(|place| place.owner == *name)))
+            let index = found("a partition has a leader", || async {
+                let partitions = places(client).await?;
+                Ok(names.iter().position(|name| partitions.first().is_some_and(|partition| partition.owner == *name)))
             })
             .await?;
             cluster.kill(index)?;
@@ -171,7 +172,7 @@ async fn publish(client: &Client, cluster: &mut Cluster) -> Result<usize> {
     }
     let stored = producer.close().await.context("close the producer")?.events;
     ensure!(stored == EVENTS, "{stored} of {EVENTS} events are stored");
-    killed.context("an owner was killed")
+    killed.context("no leader was killed")
 }
 
 async fn consume(mut consumer: Consumer, handled: Arc<AtomicU64>) -> Result<()> {
@@ -181,43 +182,43 @@ async fn consume(mut consumer: Consumer, handled: Arc<AtomicU64>) -> Result<()> 
     }
 }
 
-async fn places(client: &Client) -> Result<Vec<PartitionDescription>> {
+async fn places/*=>describe_partitions*/(client: &Client) -> Result<Vec<PartitionDescription>> {
     Ok(client.topics().describe(TOPIC).await?.partitions)
 }
 
-/// The first offset and the end of each partition.
+/// Returns the start and end offsets of each partition.
 async fn ranges(client: &Client) -> Result<Vec<(u64, u64)>> {
-    let range = |place: PartitionDescription| Some((place.start_offset?, place.end_offset?));
-    found("all owners answer", || async { Ok(places(client).await?.into_iter().map(range).collect()) }).await
+    let range = |partition: PartitionDescription| Some((partition.start_offset?, partition.end_offset?));
+    found("all leaders respond", || async { Ok(places(client).await?.into_iter().map(range).collect()) }).await
 }
 
-/// Events that wait for the group.
+/// Returns the group's total lag.
 async fn lag(client: &Client) -> Result<u64> {
     let group = client.groups().describe(TOPIC, GROUP).await?;
-    ensure!(group.cursors.len() as u64 == PARTITIONS, "not all owners answer");
+    ensure!(group.cursors.len() as u64 == PARTITIONS, "not all leaders responded");
     Ok(group.cursors.iter().map(|cursor| cursor.lag).sum())
 }
 
-/// What an observer gets that asks for the second event of all.
-async fn refusal(client: &Client) -> Result<ErrorCode> {
+/// Returns the error code for observing from offset 1, which has been trimmed.
+async fn refusal/*=>trimmed_offset_error*/(client: &Client) -> Result<ErrorCode> {
     match client.subscriber(TOPIC).partition(0).start(StartAt::Offset(1)).observe().await {
         Err(error) => Ok(error.code()),
         Ok(mut observer) => match observer.next().await {
             Err(error) => Ok(error.code()),
-            Ok(_) => bail!("an event comes that is gone"),
+            Ok(_) => bail!("a trimmed event was delivered"),
         },
     }
 }
 
-/// Bytes of the segment files on the disk that holds most of them.
-fn files(cluster: &Cluster) -> Result<u64> {
+/// Returns the largest total size of segment files on any node.
+fn files/*=>segment_bytes_max*/(cluster: &Cluster) -> Result<u64> {
     let most = (0..cluster.names().len()).map(|index| segments(&cluster.folder(index))).max();
     most.context("there are nodes")
 }
 
-/// Bytes of the segment files under a folder. What goes meanwhile does not count.
-fn segments(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Returns the size of the segment files under `directory`. Files that are deleted during the scan are ignored.
+fn segments/*=>segment_bytes*/(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(data) if data.is_dir() => segments(&entry.path()),
         Ok(data) if entry.path().extension().is_some_and(|end| end == "seg") => data.len(),

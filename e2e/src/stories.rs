@@ -1,4 +1,4 @@
-//! The stories of `examples`, told as readers have them told.
+//! Runs the examples in `examples` the way their readers do.
 
 use anyhow::Result;
 use weft_e2e::ports::adjacent_ports;
@@ -8,8 +8,8 @@ use crate::frame;
 use crate::python::Python;
 use crate::report::Report;
 
-/// Each with a command that its promises need.
-const STORIES: [(&str, &str); 9] = [
+/// Each example, with a word from a command that its guarantees depend on.
+const STORIES/*=>EXAMPLES*/: [(&str, &str); 9] = [
     ("hello", "register"),
     ("ping", "register"),
     ("balance", "keyed"),
@@ -20,10 +20,10 @@ const STORIES: [(&str, &str); 9] = [
     ("ticker", "Forecast/handle"),
     ("capacity", "assistant"),
 ];
-/// Ports from its first on that a story uses.
+/// The number of consecutive ports that an example uses.
 const PORTS: u16 = 100;
 
-/// Stories of which a command is left out; they must then fail.
+/// The example in which to skip a command, which must make it fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     Hello,
@@ -37,20 +37,20 @@ pub(crate) enum Break {
     Capacity,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Leaves a command of this story out; the check must then fail.
+    /// Skips a command of this example. The check must then fail.
     #[arg(long = "break", value_enum)]
     how: Option<Break>,
 }
 
-/// Installs the packages that the stories import, so that no installation runs next to other checks.
+/// Installs the packages that the examples import, so that no installation runs concurrently with other checks.
 pub(crate) fn install_packages(python: &Python) -> Result<()> {
-    STORIES.iter().try_for_each(|(story, _)| python.install_story_packages(story))
+    STORIES.iter().try_for_each(|(example, _)| python.install_story_packages(example))
 }
 
-/// Tells them one after another.
+/// Runs the examples one after another.
 pub(crate) fn run(args: Args) -> Report {
     let mut report = frame::report("stories", args.how);
     if let Err(error) = tell(args.how, &mut report) {
@@ -59,19 +59,19 @@ pub(crate) fn run(args: Args) -> Report {
     report
 }
 
-fn tell(how: Option<Break>, report: &mut Report) -> Result<()> {
+fn tell/*=>run_all*/(fault: Option<Break>, report: &mut Report) -> Result<()> {
     let Some(python) = find_python(report)? else { return Ok(()) };
-    let broken = how.map(|how| format!("{how:?}").to_lowercase());
-    for (story, command) in STORIES {
+    let broken = fault.map(|fault| format!("{fault:?}").to_lowercase());
+    for (example, command) in STORIES {
         let without = match &broken {
             None => None,
-            Some(broken) if broken == story => Some(command),
+            Some(broken) if broken == example => Some(command),
             Some(_) => continue,
         };
-        let told = python.story(story, adjacent_ports(PORTS)?, without);
-        report.figure(story, told.is_ok());
-        if let Err(error) = told {
-            report.fail(format!("{story}: {error:#}"));
+        let result = python.story(example, adjacent_ports(PORTS)?, without);
+        report.figure(example, result.is_ok());
+        if let Err(error) = result {
+            report.fail(format!("{example}: {error:#}"));
         }
     }
     Ok(())

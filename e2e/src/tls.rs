@@ -1,5 +1,5 @@
-//! TLS on the ports for clients and operators: by Python's clients, curl and the command line, while certificates are replaced; and
-//! those who come without it. And the authority of the nodes, replaced while they run.
+//! TLS on the API and admin ports, with Python clients, curl and the command line, also while certificates are
+//! replaced. Also covers plaintext clients, and rotation of the cluster CA on running nodes.
 
 mod rollover;
 
@@ -17,30 +17,30 @@ use crate::python::Python;
 use crate::report::{Case, Report};
 use crate::{beside, frame};
 
-/// Cases of `tls_client.py`.
+/// The number of cases in `tls_client.py`.
 const CASES: usize = 4;
 /// How often certificates are replaced under load.
 const REPLACED: u32 = 3;
-/// How long the load runs with each.
-const EACH: Duration = Duration::from_millis(1_500);
-/// Requests that are a load.
+/// How long the load runs with each certificate.
+const EACH/*=>LOAD_PER_CERTIFICATE*/: Duration = Duration::from_millis(1_500);
+/// The minimum number of requests that the load must make.
 const REQUESTS: usize = 100;
-/// How long a node may take to say something.
-const SAID_MAX: Duration = Duration::from_secs(60);
+/// The longest wait for a node's log or metrics to show a change.
+const SAID_MAX/*=>RELOAD_TIMEOUT*/: Duration = Duration::from_secs(60);
 
-/// Ways to spoil what clients do; each must make the check fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// They believe another authority.
+    /// Clients trust the wrong CA.
     Authority,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
-/// What `tls_client.py load` says.
+/// A progress line of `tls_client.py load`.
 #[derive(Deserialize)]
-struct Load {
+struct Load/*=>LoadProgress*/ {
     requests: u64,
     failures: Vec<String>,
     certificates: u32,
@@ -57,12 +57,12 @@ pub(crate) async fn run(args: Args) -> Report {
 
 async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
-    let folder = TempDir::with_prefix("weft-e2e-tls-").context("make a folder for certificates")?;
-    let ports = Ports::make(folder.path())?;
-    let believed = if args.how.is_some() { Ports::make(&folder.path().join("other"))?.ca } else { ports.ca.clone() };
+    let directory = TempDir::with_prefix("weft-e2e-tls-").context("create a directory for certificates")?;
+    let ports = Ports::make(directory.path())?;
+    let trusted_ca = if args.how.is_some() { Ports::make(&directory.path().join("other"))?.ca } else { ports.ca.clone() };
     let cert = ports.file("ports.pem");
     let key = ports.file("ports.key");
-    // Those who start and watch the nodes speak without TLS.
+    // The harness starts and monitors the nodes without TLS.
     let variables = [
         ("WEFT_API__TLS__CERT", &*cert),
         ("WEFT_API__TLS__KEY", &*key),
@@ -75,33 +75,33 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let check = async |cluster: &mut Cluster, report: &mut Report| {
         let node = cluster.addresses()[0].clone();
         let admin = cluster.admin_addresses()[0].clone();
-        let arguments = ["conform", "--address", &node, "--admin", &admin, "--tls-ca", &believed];
+        let arguments = ["conform", "--address", &node, "--admin", &admin, "--tls-ca", &trusted_ca];
         report.cases(python.program("tls_client.py", &arguments)?.lines::<Case>()?, CASES);
-        by_command_line(&node, &believed, report);
-        by_curl(&node, &believed, report)?;
-        replaced_under_load(&python, &ports, &believed, cluster, report).await?;
+        by_command_line(&node, &trusted_ca, report);
+        by_curl(&node, &trusted_ca, report)?;
+        replaced_under_load(&python, &ports, &trusted_ca, cluster, report).await?;
         rollover::check(cluster, report).await
     };
     frame::on(cluster, args.keep, report, check).await;
     Ok(())
 }
 
-/// An authority for ports, and a certificate of it.
-struct Ports {
-    folder: String,
+/// A CA for the API and admin ports, and a certificate issued by it.
+struct Ports/*=>PortCertificates*/ {
+    folder/*=>directory*/: String,
     ca: String,
 }
 
 impl Ports {
-    fn make(folder: &Path) -> Result<Ports> {
-        let folder = folder.to_str().context("a folder with a plain name")?.to_owned();
-        weft(&["ca", "init", "--dir", &folder, "--for-clients"])?;
-        let ports = Ports { ca: format!("{folder}/ca.pem"), folder };
+    fn make/*=>create*/(directory: &Path) -> Result<Ports> {
+        let directory = directory.to_str().context("the path is not UTF-8")?.to_owned();
+        weft(&["ca", "init", "--dir", &directory, "--for-clients"])?;
+        let ports = Ports { ca: format!("{directory}/ca.pem"), folder: directory };
         ports.issue()?;
         Ok(ports)
     }
 
-    /// Puts a new certificate in the place of the one that is there.
+    /// Replaces the certificate with a new one.
     fn issue(&self) -> Result<()> {
         let names = ["--ip", "127.0.0.1", "--dns", "localhost"];
         weft(&[&["ca", "issue", "ports", "--dir", &self.folder, "--replace"], &names[..]].concat()).map(drop)
@@ -112,25 +112,25 @@ impl Ports {
     }
 }
 
-fn by_command_line(node: &str, ca: &str, report: &mut Report) {
+fn by_command_line/*=>check_command_line*/(node: &str, ca: &str, report: &mut Report) {
     let created = weft(&["--server", &format!("https://{node}"), "--tls-ca", ca, "topic", "create", "encrypted"]);
     report.check(created.is_ok(), || format!("a topic was not created: {created:?}"));
     let unknown = weft(&["--server", &format!("https://{node}"), "topic", "list"]).err().map(|error| error.to_string());
-    let is_told = unknown.as_ref().is_some_and(|told| told.contains("--tls-ca"));
-    report.check(is_told, || format!("without the authority weft says {unknown:?}"));
+    let has_hint = unknown.as_ref().is_some_and(|message| message.contains("--tls-ca"));
+    report.check(has_hint, || format!("without the CA, weft gave {unknown:?}"));
 }
 
-/// HTTP/2 and HTTP/1.1, where there is a curl.
-fn by_curl(node: &str, ca: &str, report: &mut Report) -> Result<()> {
+/// Checks HTTP/2 and HTTP/1.1, if curl is installed.
+fn by_curl/*=>check_curl*/(node: &str, ca: &str, report: &mut Report) -> Result<()> {
     let mut versions = Vec::new();
     for (flag, version) in [("--http2", "2"), ("--http1.1", "1.1")] {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--cacert", ca, flag, "--output", "/dev/null"]);
         curl.args(["--write-out", "%{http_code} %{http_version}", &format!("https://{node}/v1/topics")]);
         let Ok(output) = curl.output() else { return Ok(()) };
-        let said = String::from_utf8(output.stdout)?;
-        report.check(said == format!("200 {version}"), || {
-            format!("curl {flag} says {said:?}: {}", String::from_utf8_lossy(&output.stderr))
+        let status_line = String::from_utf8(output.stdout)?;
+        report.check(status_line == format!("200 {version}"), || {
+            format!("curl {flag} printed {status_line:?}: {}", String::from_utf8_lossy(&output.stderr))
         });
         versions.push(version);
     }
@@ -138,23 +138,23 @@ fn by_curl(node: &str, ca: &str, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// No request fails while nodes get new certificates, and one that is half there.
-async fn replaced_under_load(
+/// Checks that no request fails while the certificate is replaced, even when the node reloads a half-written key.
+async fn replaced_under_load/*=>check_replacement_under_load*/(
     python: &Python,
     ports: &Ports,
-    believed: &str,
+    trusted_ca: &str,
     cluster: &Cluster,
     report: &mut Report,
 ) -> Result<()> {
     let node = &cluster.addresses()[0];
-    let client = python.program("tls_client.py", &["load", "--address", node, "--tls-ca", believed])?;
+    let client = python.program("tls_client.py", &["load", "--address", node, "--tls-ca", trusted_ca])?;
     let load = client.running::<Load>()?;
-    // A load that fails is over for this check, and says in the end why.
+    // A failed request ends the waits early. It is reported below.
     let has_seen = |count: u32| {
-        move |said: &[Load]| said.last().is_some_and(|load| load.certificates >= count || !load.failures.is_empty())
+        move |lines: &[Load]| lines.last().is_some_and(|load| load.certificates >= count || !load.failures.is_empty())
     };
     for replaced in 1..=REPLACED {
-        load.until("it sees the certificate", has_seen(replaced)).await?;
+        load.until("the client sees the certificate", has_seen(replaced)).await?;
         tokio::time::sleep(EACH).await;
         std::fs::write(ports.file("ports.key"), "half")?;
         cluster.signal(0, Signal::HUP)?;
@@ -162,22 +162,22 @@ async fn replaced_under_load(
         ports.issue()?;
         cluster.signal(0, Signal::HUP)?;
     }
-    load.until("it sees the last certificate", has_seen(REPLACED + 1)).await?;
-    load.until("there are enough requests", |said| said.len() >= REQUESTS).await?;
-    let load = load.end().await?.pop().context("the load says nothing")?;
+    load.until("the client sees the last certificate", has_seen(REPLACED + 1)).await?;
+    load.until("there are enough requests", |lines| lines.len() >= REQUESTS).await?;
+    let load = load.end().await?.pop().context("the load printed nothing")?;
     let failures = &load.failures;
     report.figure("requests", load.requests);
-    report.check(load.requests >= REQUESTS as u64, || format!("{} requests are no load", load.requests));
+    report.check(load.requests >= REQUESTS as u64, || format!("only {} requests were made", load.requests));
     report.check(failures.is_empty(), || format!("{} requests failed, the first: {}", failures.len(), failures[0]));
     let seen = load.certificates;
     report.check(seen > REPLACED, || format!("{seen} certificates were seen, of {}", REPLACED + 1));
     Ok(())
 }
 
-async fn says(cluster: &Cluster, what: &str) -> Result<()> {
+async fn says/*=>wait_for_log*/(cluster: &Cluster, what: &str) -> Result<()> {
     let began = Instant::now();
     while !cluster.log(0)?.contains(what) {
-        ensure!(began.elapsed() < SAID_MAX, "the node does not say {what:?}");
+        ensure!(began.elapsed() < SAID_MAX, "the node did not log {what:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! An upgrade, its way back, and its end. Three nodes of the previous version are replaced by this one, by the previous one again,
-//! and by this one once more, each on its folder and under load. What is new is refused until the upgrade is finalized, and the
-//! previous version from then on.
+//! A rolling upgrade, a rollback and finalization. Three nodes of the previous version are upgraded, rolled back and
+//! upgraded again, each keeping its data directory, under load. New features are rejected until the upgrade is
+//! finalized, and the previous version is rejected afterwards.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,7 +21,7 @@ const LEVEL: u32 = 3;
 /// Part of both errors of a node that is too old for its cluster: the registry's rejection, and the one it exits with if it reads
 /// the cluster's feature level first.
 const TOO_OLD: &str = "a newer version";
-/// How long that may take.
+/// The longest wait for that error.
 const TOO_OLD_MAX: Duration = Duration::from_secs(30);
 /// Release 1 transfers leadership without completing its proposals, and fails them with this error. This version words it differently,
 /// so its own failures are not permitted.
@@ -30,7 +30,7 @@ const RELEASE_1_UNKNOWN_OUTCOME: &str = "the owner lost its leadership before th
 const DEADLINE_TOPIC: &str = "deadlines";
 const ACK_DEADLINE_MS: u32 = 600_000;
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The `weft` binary of a release. `cargo xtask e2e upgrade` builds those in compat/releases.
@@ -44,20 +44,21 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Report {
     let variables = [&SMALL_FOLDERS[..], &[stop_timeout(&args.previous)]].concat();
     let start = || Cluster::start_other(3, &variables, &args.previous);
-    beside::python_on(start, "upgrade", args.frame.how, args.frame.keep, async |python, folder, cluster, report| {
-        check(python, folder, &args, cluster, report).await
+    beside::python_on(start, "upgrade", args.frame.how, args.frame.keep, async |python, directory, cluster, report| {
+        check(python, directory, &args, cluster, report).await
     })
     .await
 }
 
-/// `beside::STOPS_LATE` under a name that both the release and this version accept. Release 1 knows only the deprecated name.
+/// `python_harness::LONG_STOP_TIMEOUT` under a name that both the release and this version accept. Release 1 knows only
+/// the deprecated name.
 fn stop_timeout(previous: &Path) -> (&'static str, &'static str) {
     let [(name, value)] = beside::STOPS_LATE;
-    let shown = Command::new(previous).args(["config", "show"]).env(name, value).output();
-    if shown.is_ok_and(|shown| shown.status.success()) { (name, value) } else { ("WEFT_NODE__STOP_PATIENCE", value) }
+    let output = Command::new(previous).args(["config", "show"]).env(name, value).output();
+    if output.is_ok_and(|output| output.status.success()) { (name, value) } else { ("WEFT_NODE__STOP_PATIENCE", value) }
 }
 
-async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, directory: &Path, args: &Args, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     let level = client.cluster().status().await?.feature_level;
@@ -77,14 +78,15 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
         check_rejected(&client, level).await?;
     }
 
-    // That a node stops without an error for its clients is promised by the version that stops: here that is this one.
+    // An error-free shutdown is a guarantee of the version that stops, so the steady load runs while this version is
+    // replaced.
     cluster.change_version(Some(&args.previous));
     let back = async |report: &mut Report| {
         let stops = drain::restart(args.frame.how.is_some(), cluster).await.context("back to the previous version")?;
         report.figure("back_stop_s", stops);
         Ok(())
     };
-    let servers = quiet::registered_servers(python, folder, "127.0.0.1", &nodes)?;
+    let servers = quiet::registered_servers(python, directory, "127.0.0.1", &nodes)?;
     quiet::load(python, &nodes, (level == 1).then_some(RELEASE_1_UNKNOWN_OUTCOME), report, back).await?;
     drop(servers);
     check_ack_deadlines(&client).await.context("after the rollback")?;
@@ -139,14 +141,14 @@ async fn declare_oneway(client: &Client) -> Result<(), weft_sdk::Error> {
     }
 }
 
-/// A node of the previous version that wants to join now is not let in, and says why.
+/// Checks that a node of the previous version cannot join after finalization, and logs the reason.
 async fn check_too_old(cluster: &mut Cluster, previous: &Path) -> Result<()> {
     cluster.change_version(Some(previous));
     cluster.add(1)?;
     let newest = cluster.names().len() - 1;
     let deadline = Instant::now() + TOO_OLD_MAX;
     while !cluster.log(newest)?.contains(TOO_OLD) {
-        ensure!(Instant::now() < deadline, "a node of the previous version does not say that it is too old");
+        ensure!(Instant::now() < deadline, "a node of the previous version did not log that it is too old");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.kill(newest)

@@ -1,5 +1,5 @@
-//! Ordinary HTTP servers as instances of a service, at home on two of three nodes, and clients at the third: every kind of request, and
-//! an instance killed.
+//! An HTTP service with ordinary servers, whose homes are two of three nodes, and clients at the third. Covers every
+//! kind of request, and a killed instance.
 
 use std::path::Path;
 
@@ -12,45 +12,45 @@ use crate::grpc::calls::{Noted, check_instance_killed, under_load};
 use crate::python::{Call, Python, Server};
 use crate::report::{Case, Report};
 
-/// Cases of `web_client.py`, `web_client.js` and `proxy_client.py`.
+/// The number of cases in `web_client.py`, `web_client.js` and `proxy_client.py`.
 const CASES: usize = 10 + 1 + 6;
 
-/// Ways to spoil what an instance does; each must make the check fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// It notes each request twice, as if it had run twice.
+    /// Instances record each request twice, as if it had run twice.
     Twice,
-    /// It leaves out the first byte of what it answers.
+    /// Instances drop the first byte of each response.
     Data,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let spoil = args.spoil();
-    beside::python("web", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &spoil, cluster, report).await
+    let fault = args.spoil();
+    beside::python("web", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let mut first = python.start("web_server.py", "first", folder, spoil, &[])?;
-    let second = python.start("web_server.py", "second", folder, spoil, &[])?;
-    // The second is all that is left under load, and must not be taken out because it is busy.
+    let mut first = python.start("web_server.py", "first", directory, fault, &[])?;
+    let second = python.start("web_server.py", "second", directory, fault, &[])?;
+    // The second server takes all the load after the kill. Its TCP health check cannot fail just because it is busy.
     for (node, server, check) in [(&nodes[1], &first, "http:/healthz"), (&nodes[2], &second, "tcp")] {
         register(node, "http:shop", server, &["--host", "shop.example", "--check", check])?;
         register(node, "http:cart", server, &[])?;
     }
     let keyed = ["--balance", "keyed", "--key", "http:cart=header:x-user"];
     weft(&[&["--server", &nodes[0], "service", "configure", "http:cart"], &keyed[..]].concat())?;
-    // Nobody listens there.
+    // Nothing listens on this port.
     weft(&["--server", &nodes[1], "service", "register", "http:gone", "--address", "127.0.0.1:1"])?;
-    let unusual = python.start("proxy_server.py", "unusual", folder, spoil, &[])?;
-    let gunicorn = python.start("proxy_gunicorn.py", "gunicorn", folder, spoil, &[])?;
+    let unusual = python.start("proxy_server.py", "unusual", directory, fault, &[])?;
+    let gunicorn = python.start("proxy_gunicorn.py", "gunicorn", directory, fault, &[])?;
     for (service, server) in [("http:unusual", &unusual), ("http:gunicorn", &gunicorn)] {
         register(&nodes[1], service, server, &[])?;
         callable(&nodes, service, 1).await?;
@@ -66,14 +66,14 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
 
     let client = python.program("web_client.py", &["load", "--address", &nodes[0]])?;
     let (calls, killed_ms) = under_load(client, || first.kill()).await?;
-    // What may run twice never fails.
-    let (repeatable, calls): (Vec<Call>, Vec<Call>) = calls.into_iter().partition(|call| call.id.starts_with("GET"));
-    for call in repeatable.iter().filter(|call| call.status != "OK") {
+    // Idempotent requests are retried, so none may fail.
+    let (idempotent, calls): (Vec<Call>, Vec<Call>) = calls.into_iter().partition(|call| call.id.starts_with("GET"));
+    for call in idempotent.iter().filter(|call| call.status != "OK") {
         report.fail(format!("{} failed: {} {}", call.id, call.status, call.detail));
     }
-    let noted = Noted::read(folder)?;
-    noted.check(&calls, report);
-    check_instance_killed(&calls, &noted, killed_ms, report);
+    let records = Noted::read(directory)?;
+    records.check(&calls, report);
+    check_instance_killed(&calls, &records, killed_ms, report);
     Ok(())
 }
 

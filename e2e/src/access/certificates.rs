@@ -1,5 +1,5 @@
-//! Certificates of clients at every port: those that are not good get no connection, good ones open what the roles of their name
-//! allow, and what is open ends with them.
+//! Client certificates on every port. An invalid certificate fails the handshake, a valid one has the permissions of
+//! its name's roles, and open connections close when it expires.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,13 +20,14 @@ use super::table::Table;
 use super::visit::{Outcome, Ports, Served, Shown, Visit};
 use super::{TIMEOUT, TTL};
 
-/// The name in certificates that has a role.
+/// The certificate name that is granted a role.
 pub(super) const HOLDER: &str = "spiffe://shop.example/cart";
 const HOUR_S: i64 = 3_600;
-/// How long a certificate that is to end is good, try by try: on a slow machine it ends before all doors have served it.
-const LIVES: [Duration; 2] = [TTL, Duration::from_secs(60)];
+/// The lifetimes to try for a certificate that must expire. On a slow machine, the short one can expire before all
+/// operations have been served.
+const LIVES/*=>LIFETIMES*/: [Duration; 2] = [TTL, Duration::from_secs(60)];
 
-/// The authority that has signed the certificate of the ports and those of their clients, and another one.
+/// The directories of two CAs: the one that signs the listeners' and clients' certificates, and an untrusted one.
 pub(super) struct Authorities {
     pub(super) own: String,
     foreign: String,
@@ -34,7 +35,7 @@ pub(super) struct Authorities {
 
 impl Authorities {
     pub(super) fn make(folder: &Path) -> Result<Authorities> {
-        let folder = folder.to_str().context("a folder with a plain name")?;
+        let folder = folder.to_str().context("the path is not UTF-8")?;
         let own = format!("{folder}/clients");
         let foreign = format!("{folder}/foreign");
         for dir in [&own, &foreign] {
@@ -44,7 +45,7 @@ impl Authorities {
         Ok(Authorities { own, foreign })
     }
 
-    /// What nodes are told of them. Clients without TLS are served as well.
+    /// Returns the nodes' TLS settings as environment variables. Plaintext clients are accepted too.
     pub(super) fn variables(&self) -> Vec<(String, String)> {
         let file = |name: &str| format!("{}/{name}", self.own);
         let mut all = vec![("WEFT_THRIFT__TLS__CLIENT_CA".to_owned(), file("ca.pem"))];
@@ -61,8 +62,8 @@ impl Authorities {
     }
 }
 
-/// Makes clients that believe the ports.
-struct Clients {
+/// Builds TLS client configurations that trust the listeners' certificates.
+struct Clients/*=>TlsClients*/ {
     roots: Arc<RootCertStore>,
     now_s: i64,
 }
@@ -73,8 +74,8 @@ impl Clients {
         Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(self.roots.clone()))
     }
 
-    /// One with a certificate of the authority in `folder`, which is good from so many seconds after now until so many.
-    fn showing(&self, folder: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Shown> {
+    /// Returns a certificate from the CA in `directory`, valid from `from_s` to `until_s` seconds after `now_s`.
+    fn showing/*=>certificate*/(&self, folder: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Shown> {
         let read = |file: &str| std::fs::read_to_string(format!("{folder}/{file}"));
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
         let at = |after_s: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((self.now_s + after_s) as u64);
@@ -89,8 +90,8 @@ impl Clients {
     }
 }
 
-/// The outcomes, and how long after a certificate's end the last of its connections has ended. `nodes_ca`: who has signed what the
-/// Thrift port shows.
+/// Returns the outcomes, and the time from a certificate's expiry until its last connection closed. `nodes_ca` is the
+/// CA of the Thrift listener's certificate.
 pub(super) async fn check(
     Authorities { own, foreign }: Authorities,
     nodes_ca: String,
@@ -121,19 +122,20 @@ pub(super) async fn check(
         ("none", Shown::Certificate(Arc::new(clients.builder()?.with_no_client_auth())), CertificateRequired),
         ("expired", clients.showing(&own, HOLDER, (-2 * HOUR_S, -HOUR_S))?, CertificateExpired),
         ("not valid yet", clients.showing(&own, HOLDER, (HOUR_S, 2 * HOUR_S))?, CertificateExpired),
-        // Its authority has the name of the right one, so it is the signature that is wrong.
+        // The foreign CA has the same name as the trusted one, so the signature check is what fails.
         ("foreign", clients.showing(&foreign, HOLDER, good)?, DecryptError),
     ] {
         for address in [&ports.client, &ports.thrift, &ports.kafka, &ports.admin] {
-            let said = alert(Visit::new(&ports, shown.clone(), &served), address).await?;
-            ensure!(said == wanted, "{address} says {said:?} to a certificate that is {heading}");
+            let received = alert(Visit::new(&ports, shown.clone(), &served), address).await?;
+            ensure!(received == wanted, "{address} sends {received:?} to a certificate that is {heading}");
         }
         table.at_first(heading, |_| (shown.clone(), Outcome::Ended)).await;
     }
     Ok((table, took))
 }
 
-/// A table with the column of a certificate that ends while its clients are served, and how long the last of them has stayed.
+/// Returns a table whose column is a certificate that expires while its clients are served, and the time until the last
+/// of them was disconnected.
 async fn expires(clients: &Clients, own: &str, ports: &Ports, served: &Served) -> Result<(Table, Duration)> {
     for life in LIVES {
         let end_s = (SystemTime::now().duration_since(UNIX_EPOCH)? + life).as_secs();
@@ -147,13 +149,14 @@ async fn expires(clients: &Clients, own: &str, ports: &Ports, served: &Served) -
             return Ok((table, took));
         }
     }
-    anyhow::bail!("certificates that are good for {LIVES:?} have ended before all were served")
+    anyhow::bail!("certificates that are valid for {LIVES:?} expired before all were served")
 }
 
-/// Why a port ends a handshake. In TLS 1.3 its client reads that after it has finished its own part.
+/// Returns the alert with which a listener rejects a handshake. In TLS 1.3 the client reads it only after its own
+/// handshake has finished.
 async fn alert(visit: Visit, address: &str) -> Result<AlertDescription> {
     let mut io = visit.connect(address).await?;
-    let read = timeout(TIMEOUT, io.read_u8()).await.with_context(|| format!("{address} takes a bad certificate"))?;
+    let read = timeout(TIMEOUT, io.read_u8()).await.with_context(|| format!("{address} accepts a bad certificate"))?;
     match read.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref()) {
         Some(rustls::Error::AlertReceived(alert)) => Ok(*alert),
         _ => anyhow::bail!("{address} answers a bad certificate with {read:?}"),

@@ -1,4 +1,5 @@
-//! All ways into a node. A visit of each says when it is served, and goes on over the same connection until the node ends that.
+//! One probe for each operation that a node offers. A probe reports when it is first served, and continues on the same
+//! connection until the node rejects it or closes the connection.
 
 use std::time::Duration;
 
@@ -18,27 +19,27 @@ use super::kafka::{self, KafkaRequest};
 use super::matrix::DENIED;
 use super::visit::{Outcome, Visit, check_status, check_text};
 
-/// The topic that is published to, and the one that is subscribed to: nothing comes there.
+/// The topic that probes publish to, and the one that they subscribe to, which stays empty.
 pub(super) const TOPICS: [&str; 2] = [WRITTEN, READ];
 pub(super) const WRITTEN: &str = "vault-in";
 pub(super) const READ: &str = "vault-out";
 /// A compacted topic in which the key `k` has a value.
 pub(super) const KEYED: &str = "vault-keys";
-/// Between two requests of a visit.
-pub(super) const EVERY: Duration = Duration::from_millis(250);
+/// The interval between a probe's requests.
+pub(super) const EVERY/*=>REQUEST_INTERVAL*/: Duration = Duration::from_millis(250);
 
-type Visiting = fn(Visit) -> BoxFuture<'static, Result<()>>;
+type Visiting/*=>ProbeFn*/ = fn(Visit) -> BoxFuture<'static, Result<()>>;
 
-/// One way in.
+/// An operation that access control protects.
 #[derive(Clone, Copy)]
-pub(super) struct Door {
+pub(super) struct Door/*=>Operation*/ {
     pub(super) name: &'static str,
-    /// What a role has to allow; `Unspecified`: any role will do.
+    /// The required permission. `Unspecified` means that any role suffices.
     pub(super) needs: Permission,
-    pub(super) visit: Visiting,
+    pub(super) visit/*=>run*/: Visiting,
 }
 
-const fn door(name: &'static str, needs: Permission, visit: Visiting) -> Door {
+const fn door/*=>operation*/(name: &'static str, needs: Permission, visit: Visiting) -> Door {
     Door { name, needs, visit }
 }
 
@@ -77,7 +78,7 @@ pub(super) const FOR_CLIENTS: [Door; 31] = [
     door("Kafka create topic", Admin, |visit| Box::pin(kafka::repeat(visit, KafkaRequest::CreateTopic))),
 ];
 
-/// Those of the admin port that know roles.
+/// The admin port's operations that check roles.
 pub(super) const CONSOLE: [Door; 2] = [
     door("console events", Subscribe, |visit| Box::pin(browse(visit, "GET", "/console/topics/vault-out/events", ""))),
     door("console publish", Publish, |visit| {
@@ -85,7 +86,7 @@ pub(super) const CONSOLE: [Door; 2] = [
     }),
 ];
 
-/// That of the admin port which knows none.
+/// The admin port's operation that needs no role.
 pub(super) const METRICS: Door = door("metrics", Unspecified, |visit| Box::pin(browse(visit, "GET", "/metrics", "")));
 
 async fn grpc_publish(visit: Visit) -> Result<()> {
@@ -217,14 +218,14 @@ async fn web_call(visit: Visit) -> Result<()> {
     check_status(visit.http(&visit.ports.client).await?.begin(request, "\0\0\0\0\0").await?.headers())
 }
 
-/// Its method is one that the service's descriptors have: the mark is in its metadata.
+/// The method must exist in the service's descriptors, so the marker goes into the metadata.
 async fn json_call(visit: Visit) -> Result<()> {
     let request = visit.request("POST", &format!("/v1/call/{GRPC}/Open?timeout=10m"));
     let request = request.header("content-type", "application/json").header("visit", mark(&visit));
     visit.http(&visit.ports.client).await?.ask(request, "{}").await
 }
 
-async fn http_again(visit: Visit, method: &str, path: &str, body: &'static str) -> Result<()> {
+async fn http_again/*=>http_repeat*/(visit: Visit, method: &str, path: &str, body: &'static str) -> Result<()> {
     let mut http = visit.http(&visit.ports.client).await?;
     loop {
         http.ask(visit.request(method, path), body).await?;
@@ -233,14 +234,14 @@ async fn http_again(visit: Visit, method: &str, path: &str, body: &'static str) 
     }
 }
 
-/// The second request waits for longer than anybody does for its end.
+/// The second request waits for longer than the check does, so only a revocation can end it.
 async fn http_poll(visit: Visit, path: &str) -> Result<()> {
     let mut http = visit.http(&visit.ports.client).await?;
     for wait in ["1ms", "10m"] {
         http.ask(visit.request("GET", &format!("/v1/topics/{READ}/{path}?wait={wait}")), "").await?;
         visit.is_in();
     }
-    bail!("it has not waited")
+    bail!("the long poll returned early")
 }
 
 async fn server_sent(visit: Visit) -> Result<()> {
@@ -263,7 +264,7 @@ async fn socket(visit: Visit, path: &str) -> Result<()> {
     let mut socket = TokioIo::new(hyper::upgrade::on(answer).await?);
     let mut read = Vec::new();
     visit.is_in();
-    // Frames of servers are not masked.
+    // Server frames are not masked, so their text can be searched directly.
     while socket.read_buf(&mut read).await? > 0 {
         check_text(&read)?;
     }
@@ -288,7 +289,7 @@ async fn thrift_publish(visit: Visit) -> Result<()> {
     }
 }
 
-/// As `http_poll`. `wait_field`: where the method's request has `wait_ms`.
+/// Like `http_poll`. `wait_field` is the field ID of `wait_ms` in the method's request.
 async fn thrift_poll(visit: Visit, method: &str, group: Option<&'static str>, wait_field: i16) -> Result<()> {
     let mut thrift = visit.thrift().await?;
     for wait_ms in [1, 300_000] {
@@ -297,7 +298,7 @@ async fn thrift_poll(visit: Visit, method: &str, group: Option<&'static str>, wa
         thrift.call(method, vec![(1, Tree::Struct(request))]).await?;
         visit.is_in();
     }
-    bail!("it has not waited")
+    bail!("the long poll returned early")
 }
 
 async fn thrift_call(visit: Visit) -> Result<()> {
@@ -308,12 +309,13 @@ async fn browse(visit: Visit, method: &str, path: &str, form: &'static str) -> R
     let mut http = visit.http(&visit.ports.admin).await?;
     loop {
         match http.ask(visit.browse(method, path), form).await {
-            // A request that was under way when its role was taken is refused further in than the next one.
+            // A request that was in flight when its role was revoked is rejected at a later stage, with another status
+            // than the next one.
             Err(error) if error.downcast_ref() == Some(&DENIED) => {
                 visit.http(&visit.ports.admin).await?.ask(visit.browse(method, path), form).await?;
                 bail!("served again after a refusal");
             }
-            asked => asked?,
+            result => result?,
         }
         visit.is_in();
         sleep(EVERY).await;

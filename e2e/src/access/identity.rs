@@ -148,7 +148,7 @@ async fn upgrade(visit: Visit) -> Result<()> {
     visit.http(&visit.ports.client).await?.ask(request, "").await
 }
 
-/// The mark is in the trailers, so the call counts as served only once they have arrived.
+/// The marker is in the trailers, so the call counts as served only once they have arrived.
 async fn http_trailers(visit: Visit) -> Result<()> {
     let headers = visit.request("POST", "/vault").body(())?.into_parts().0.headers;
     let head: String =

@@ -1,4 +1,4 @@
-//! Instances of services in each protocol. They note whose call has come, and never answer it.
+//! Service instances for each protocol. They record the calls that arrive, and never respond.
 
 use anyhow::{Context, Result};
 use http::HeaderMap;
@@ -10,18 +10,18 @@ use tokio::time::timeout;
 use super::TIMEOUT;
 use super::visit::{Served, Visit};
 
-/// The service of gRPC, and that of Thrift. That of HTTP has the path `/vault`.
+/// The names of the gRPC and Thrift services. The HTTP service has the path `/vault`.
 pub(super) const GRPC: &str = "vault.Vault";
 pub(super) const THRIFT: &str = "Vault";
-/// What that of gRPC is registered with, for calls with JSON.
+/// The gRPC service's definition, which JSON calls need.
 const PROTO: &str = "syntax = \"proto3\"; package vault; message Key {} service Vault { rpc Open(Key) returns (Key); }";
 
-/// The method or path by which a visit's call is known.
+/// Returns the method name or path segment that identifies a probe's call.
 pub(super) fn mark(visit: &Visit) -> String {
     format!("Visit{}x", visit.number)
 }
 
-/// What has come to them. Cheap to clone.
+/// The calls that the instances have received. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Instances {
     pub(super) served: Served,
@@ -30,8 +30,8 @@ pub(super) struct Instances {
 }
 
 impl Instances {
-    /// Starts them, and registers them by `ask`, which runs the command line as an administrator.
-    pub(super) async fn start(ask: impl Fn(&[&str]) -> Result<String>) -> Result<Instances> {
+    /// Starts the instances and registers them with `cli`, which runs `weft` as an administrator.
+    pub(super) async fn start(cli: impl Fn(&[&str]) -> Result<String>) -> Result<Instances> {
         let instances = Instances::default();
         let thrift = format!("thrift:{THRIFT}");
         for service in [&[GRPC][..], &["http:vault"], &[&thrift, "--thrift", "binary,header"]] {
@@ -47,16 +47,16 @@ impl Instances {
                     };
                 }
             });
-            ask(&[&["service", "register"], service, &["--address", &address, "--check", "tcp"]].concat())?;
+            cli(&[&["service", "register"], service, &["--address", &address, "--check", "tcp"]].concat())?;
         }
         let folder = tempfile::tempdir()?;
         let file = folder.path().join("vault.proto");
         std::fs::write(&file, PROTO)?;
-        ask(&["service", "configure", GRPC, "--descriptors", &file.to_string_lossy()])?;
+        cli(&["service", "configure", GRPC, "--descriptors", &file.to_string_lossy()])?;
         Ok(instances)
     }
 
-    /// Whether a node has passed on a token of its own.
+    /// Returns whether a node has leaked a Weft token to an instance.
     pub(super) fn has_token(&self) -> bool {
         self.find("weft_").is_some()
     }

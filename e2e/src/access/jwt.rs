@@ -1,4 +1,4 @@
-//! Tokens of an identity provider: made here, and believed by nodes that have its keys from a file.
+//! JWTs from a mock identity provider, whose keys the nodes read from a file.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -17,7 +17,7 @@ const ISSUER: &str = "https://id.shop.example";
 /// Time for a grant to reach every node.
 const CHANGED_MAX: Duration = Duration::from_secs(60);
 
-/// The provider: its file of keys, and the key that it signs with.
+/// The identity provider: its JWKS file and its signing key.
 pub(super) struct Provider {
     file: PathBuf,
     id: u8,
@@ -25,24 +25,24 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    /// A provider whose keys are in this folder.
+    /// Creates a provider whose JWKS file is in this directory.
     pub(super) fn new(folder: &Path) -> Result<Provider> {
         let mut provider = Provider { file: folder.join("keys.json"), id: 1, key: pair(1)? };
         provider.sign_with(1)?;
         Ok(provider)
     }
 
-    /// What nodes are told of it.
+    /// Returns the nodes' JWT settings as environment variables.
     pub(super) fn variables(&self) -> Result<[(&str, &str); 4]> {
         Ok([
-            ("WEFT_ACCESS__JWT__JWKS", self.file.to_str().context("a folder with a plain name")?),
+            ("WEFT_ACCESS__JWT__JWKS", self.file.to_str().context("the path is not UTF-8")?),
             ("WEFT_ACCESS__JWT__ISSUER", ISSUER),
             ("WEFT_ACCESS__JWT__AUDIENCE", "weft"),
             ("WEFT_ACCESS__JWT__LEEWAY", "0s"),
         ])
     }
 
-    /// From now on it signs with another key, and its file has no other.
+    /// Switches to another signing key, and makes it the only key in the file.
     fn sign_with(&mut self, id: u8) -> Result<()> {
         (self.id, self.key) = (id, pair(id)?);
         let x = URL_SAFE_NO_PAD.encode(self.key.public_key());
@@ -50,7 +50,7 @@ impl Provider {
         std::fs::write(&self.file, set.to_string()).context("write the keys")
     }
 
-    /// A token of `dana`, who is one of the readers, with these changes to its header and claims.
+    /// Returns a token for `dana`, a member of the readers' group, with these overrides of its header and claims.
     fn token(&self, header: Value, claims: Value, ttl: Duration) -> Result<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let exp = (now + ttl).as_secs_f64();
@@ -71,21 +71,22 @@ fn pair(seed: u8) -> Result<Ed25519KeyPair> {
     Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).ok().context("32 bytes are a key")
 }
 
-/// Its tokens open what roles allow, all others are refused with their reason, and keys are changed while nodes run.
+/// Valid tokens get their roles' permissions, invalid ones are rejected with the reason, and keys rotate without a
+/// restart.
 pub(super) async fn check(
     provider: &mut Provider,
     cluster: &Cluster,
-    ask_as_admin: &impl Fn(&[&str]) -> Result<String>,
+    admin_cli: &impl Fn(&[&str]) -> Result<String>,
     report: &mut Report,
 ) -> Result<()> {
     let nodes = cluster.addresses();
     let hour = Duration::from_secs(3_600);
-    ask_as_admin(&["grant", "add", "reader", "group:Domain Readers"])?;
-    let ask = |token: &str, args: &[&str]| weft(&[&["--server", &nodes[1], "--token", token], args].concat());
+    admin_cli(&["grant", "add", "reader", "group:Domain Readers"])?;
+    let cli = |token: &str, args: &[&str]| weft(&[&["--server", &nodes[1], "--token", token], args].concat());
     let good = provider.token(json!({}), json!({}), hour)?;
-    is_taken(|| ask(&good, &["topic", "list"])).await.context("a token of the provider")?;
+    is_taken(|| cli(&good, &["topic", "list"])).await.context("a token of the provider")?;
     let publish = ["publish", "orders", "--data", "x"];
-    refused(report, "a publish of a reader of the provider", ask(&good, &publish), "dana may not publish to");
+    refused(report, "a publish of a reader of the provider", cli(&good, &publish), "dana may not publish to");
     for (header, claims, words) in [
         (json!({"alg": "none"}), json!({}), "its algorithm is not allowed"),
         (json!({"alg": "HS256"}), json!({}), "its algorithm is not allowed"),
@@ -94,7 +95,7 @@ pub(super) async fn check(
         (json!({}), json!({"nbf": 32_503_680_000_i64}), "it is not valid yet"),
     ] {
         let token = provider.token(header, claims, hour)?;
-        refused(report, words, ask(&token, &["topic", "list"]), words);
+        refused(report, words, cli(&token, &["topic", "list"]), words);
     }
     let log = cluster.log(1)?;
     report.check(log.contains("rejected a JSON Web Token") && !log.contains("eyJ"), || {
@@ -110,21 +111,21 @@ pub(super) async fn check(
     provider.sign_with(2)?;
     let fresh = provider.token(json!({}), json!({}), hour)?;
     // `weft call` does not retry, so the node must wait for the new key before it looks at the request.
-    let first = ask(&fresh, &["call", "shop.Unknown/Get", "--json"]).err().context("an unknown service responded")?;
+    let first = cli(&fresh, &["call", "shop.Unknown/Get", "--json"]).err().context("an unknown service responded")?;
     let first = first.to_string();
     ensure!(
         !first.contains("UNAUTHENTICATED") && !first.contains("NOT_READY"),
         "the first token of a new key is rejected"
     );
-    ask(&fresh, &["topic", "list"]).context("a token by a new key")?;
-    refused(report, "a token by a key that is gone", ask(&good, &["topic", "list"]), "its signing key is unknown");
+    cli(&fresh, &["topic", "list"]).context("a token by a new key")?;
+    refused(report, "a token by a key that is gone", cli(&good, &["topic", "list"]), "its signing key is unknown");
     Ok(())
 }
 
-/// Waits until the node that is asked lets its client in.
-async fn is_taken(ask: impl Fn() -> Result<String>) -> Result<()> {
+/// Waits until the node accepts the command's token.
+async fn is_taken/*=>wait_until_accepted*/(cli: impl Fn() -> Result<String>) -> Result<()> {
     let since = Instant::now();
-    while let Err(why) = ask() {
+    while let Err(why) = cli() {
         ensure!(since.elapsed() < CHANGED_MAX, "it is refused after {CHANGED_MAX:?}: {why:#}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

@@ -1,4 +1,4 @@
-//! A context keeps a token once the cluster has taken it, and commands show it from then on.
+//! `weft login` saves a token in the context only if the cluster accepts it, and later commands use it.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -7,25 +7,25 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use weft_e2e::cluster::command;
 
-/// `token`: one that the node knows, and whose holder has a role.
+/// `token` must be valid, and its holder must have a role.
 pub(super) fn check(node: &str, token: &str) -> Result<()> {
-    let home = TempDir::with_prefix("weft-e2e-contexts-").context("make a folder for contexts")?;
+    let home = TempDir::with_prefix("weft-e2e-contexts-").context("create a directory for contexts")?;
     let run = |args: &[&str], typed: &str| typed_into(&home, args, typed);
     run(&["context", "add", "test", "--server", node], "")?;
     run(&["context", "use", "test"], "")?;
     let foreign = "weft_00c0ffee00c0ffee_00c0ffee00c0ffee00c0ffee00c0ffee";
-    let refused = run(&["login"], foreign).err().context("a token that nobody has made is kept")?.to_string();
-    ensure!(refused.contains("the token was not saved"), "a token that nobody has made: {refused}");
-    run(&["topic", "list"], "").err().context("nobody may look, and does")?;
+    let refused = run(&["login"], foreign).err().context("an unknown token was saved")?.to_string();
+    ensure!(refused.contains("the token was not saved"), "an unknown token: {refused}");
+    run(&["topic", "list"], "").err().context("an unauthenticated client can list topics")?;
     run(&["login"], token)?;
-    run(&["topic", "list"], "").context("the token that was kept is not shown")?;
+    run(&["topic", "list"], "").context("the saved token is not used")?;
     let listed = run(&["context", "list", "--json"], "")?;
     ensure!(listed.contains("\"has_token\":true") && !listed.contains(token), "the list of contexts: {listed}");
     Ok(())
 }
 
-/// What `weft` prints for a user with this home who types a line.
-fn typed_into(home: &TempDir, args: &[&str], line: &str) -> Result<String> {
+/// Runs `weft` with this configuration directory and `line` on stdin, and returns its output.
+fn typed_into/*=>run_with_input*/(home: &TempDir, args: &[&str], line: &str) -> Result<String> {
     let mut command = command()?;
     command.args(args).env("XDG_CONFIG_HOME", home.path());
     let mut weft = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -1,4 +1,5 @@
-//! Every door with every kind of token that is not to open it, and with one that is revoked meanwhile; and the quota of calls.
+//! Every operation with every kind of insufficient token, and with a token that is revoked during use. Also checks the
+//! call quota.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,11 +20,12 @@ use crate::report::Report;
 
 pub(super) const UNKNOWN: Outcome = Outcome::Refused(ErrorCode::Unauthenticated);
 pub(super) const DENIED: Outcome = Outcome::Refused(ErrorCode::PermissionDenied);
-/// For how long a token is good that is shown when it is over.
+/// The lifetime of a token that is used only after it has expired.
 const SHORT: Duration = Duration::from_secs(4);
 const ALL: [Permission; 6] = [Publish, Subscribe, Call, Register, Admin, Tap];
 
-/// `here`: administers at the node of `ports`, which so knows each token when it is made. `elsewhere`: at another one.
+/// `here` is connected to the node of `ports`, which therefore knows each token as soon as it is created. `elsewhere`
+/// is connected to another node.
 pub(super) async fn check(
     ports: Ports,
     (here, elsewhere): (&Access, &Access),
@@ -59,25 +61,26 @@ pub(super) async fn check(
     }
     table.at_first("other rights", |door| (Shown::Token(without[&door.needs].clone()), lacking(door))).await;
 
-    // A watch of the members just ends: its client asks again, and is told then.
-    let told = |door: &Door, why: Outcome| if door.needs == Unspecified { Outcome::Ended } else { why };
+    // A watch of the members ends without an error. Its client learns the reason when it reconnects.
+    let expected = |door: &Door, why: Outcome| if door.needs == Unspecified { Outcome::Ended } else { why };
     let id = good.split('_').nth(1).context("a token has an id")?;
     let revoke = async { Ok(elsewhere.revoke_token(id, false).await?) };
-    let took = table.later("revoked", Shown::Token(good.clone()), revoke, |door| told(door, UNKNOWN)).await?;
+    let took = table.later("revoked", Shown::Token(good.clone()), revoke, |door| expected(door, UNKNOWN)).await?;
     report.within("all_revoked_s", took, REVOCATION_MAX);
-    // With the change of its registry that follows, the node has looked at its clock.
+    // The registry change that follows makes the node read its clock, so it notices the expiry.
     is_over.await;
     let leaver = Shown::Token(holder(here, role("leaver", &ALL)).await?);
     table.at_first("expired", |_| (Shown::Token(expired.clone()), UNKNOWN)).await;
     let take = async { Ok(elsewhere.revoke("leaver", "leaver").await?) };
-    let took = table.later("role taken", leaver, take, |door| told(door, without_role(door))).await?;
+    let took = table.later("role taken", leaver, take, |door| expected(door, without_role(door))).await?;
     report.within("role_taken_s", took, REVOCATION_MAX);
     table.end("tokens", report);
     report.check(!instances.has_token(), || "an instance was given its caller's token".to_owned());
     Ok(())
 }
 
-/// Calls of all protocols share their namespace's quota, and whoever may not call takes nothing of it. `here`: at the node `index`.
+/// Calls of all protocols share their namespace's quota, and unauthorized calls use none of it. `here` is connected to
+/// node `index`.
 pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instances: &Instances) -> Result<()> {
     let ports = Ports::of(cluster, index);
     let caller = Shown::Token(holder(here, role("caller", &[Call])).await?);
@@ -89,16 +92,16 @@ pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instan
     let quota = Quota { namespace: "default".into(), ..Quota::default() };
     here.set_quota(Quota { calls_per_second: 1, ..quota.clone() }).await?;
     let unknown = calls(&Shown::Nothing, 3).await;
-    ensure!(unknown.iter().all(|outcome| *outcome == UNKNOWN), "calls of nobody under a quota: {unknown:?}");
+    ensure!(unknown.iter().all(|outcome| *outcome == UNKNOWN), "unauthenticated calls under a quota: {unknown:?}");
 
     let since = Instant::now();
     let outcomes = calls(&caller, 10).await;
     let count = |wanted: Outcome| outcomes.iter().filter(|outcome| **outcome == wanted).count();
     let served = count(Outcome::In);
     let over = count(Outcome::Refused(ErrorCode::Overloaded));
-    // What a second gives may come at once, and a call is paid for after it has begun.
+    // One second's quota may be used as a burst, and a call is charged only after it has begun.
     let most = since.elapsed().as_secs() as usize + 2;
-    ensure!((1..=most).contains(&served), "{served} calls went through a quota that has room for {most}");
+    ensure!((1..=most).contains(&served), "{served} calls went through a quota that allows {most}");
     ensure!(served + over == outcomes.len(), "calls over a quota: {outcomes:?}");
     let counted = format!("\nweft_calls_over_quota_total {over}\n");
     ensure!(cluster.metrics(index).await?.contains(&counted), "the node has not counted {over} calls over the quota");
@@ -109,26 +112,26 @@ pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instan
     Ok(())
 }
 
-/// A page of the console asks for another token then, by the form to sign in.
+/// Returns the outcome for a client without a role. A console page shows the sign-in form instead of a denial.
 fn without_role(door: &Door) -> Outcome {
     if door.name == CONSOLE[0].name { UNKNOWN } else { DENIED }
 }
 
-/// One for all namespaces.
+/// Returns a role for all namespaces.
 pub(super) fn role(name: &str, allows: &[Permission]) -> Role {
     let allows = allows.iter().map(|allowed| i32::from(*allowed)).collect();
     Role { name: name.into(), allows, namespaces: vec!["*".into()], ..Role::default() }
 }
 
-/// The token of somebody who has this role alone, and its name.
+/// Returns a token of a new principal that has only this role, and the same name as the role.
 pub(super) async fn holder(access: &Access, role: Role) -> Result<String> {
     let name = access.set_role(role).await.context("set a role")?.name;
     access.grant(&name, &name).await.context("grant a role")?;
-    Ok(access.create_token(&name, Vec::new(), None).await.context("make a token")?.text)
+    Ok(access.create_token(&name, Vec::new(), None).await.context("create a token")?.text)
 }
 
-/// The token of somebody who may do everything.
+/// Returns a token of a new administrator.
 async fn administrator(access: &Access, name: &str, ttl: Option<Duration>) -> Result<String> {
     access.grant("admin", name).await.context("grant a role")?;
-    Ok(access.create_token(name, Vec::new(), ttl).await.context("make a token")?.text)
+    Ok(access.create_token(name, Vec::new(), ttl).await.context("create a token")?.text)
 }

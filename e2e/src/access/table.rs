@@ -1,4 +1,4 @@
-//! Doors by credentials: what has come of each visit, beside what should have.
+//! A table of operations by credentials, which compares each probe's outcome with the expected one.
 
 use std::time::{Duration, Instant};
 
@@ -12,24 +12,24 @@ use super::doors::Door;
 use super::visit::{Outcome, Ports, Served, Shown, Visit};
 use crate::report::Report;
 
-/// Visits a door until it serves or refuses. Of a visit that is served: what comes of it in the end.
-pub(super) async fn enter(door: Door, visit: Visit) -> Result<BoxFuture<'static, Outcome>, Outcome> {
+/// Runs a probe until it is served or rejected. If it is served, returns a future of its final outcome.
+pub(super) async fn enter/*=>start_probe*/(door: Door, visit: Visit) -> Result<BoxFuture<'static, Outcome>, Outcome> {
     let mut inside = (door.visit)(visit.clone()).map(Outcome::of).boxed();
     tokio::select! {
         biased;
         () = visit.served() => Ok(inside),
-        outcome = timeout(TIMEOUT, &mut inside) => Err(outcome.unwrap_or(Outcome::Failed("no answer".into()))),
+        outcome = timeout(TIMEOUT, &mut inside) => Err(outcome.unwrap_or(Outcome::Failed("no response".into()))),
     }
 }
 
-/// It is filled column by column, with all doors of one node at once.
-pub(super) struct Table {
-    doors: Vec<Door>,
+/// The outcomes at one node. It is filled by column, and all operations of a column run concurrently.
+pub(super) struct Table/*=>OutcomeTable*/ {
+    doors/*=>operations*/: Vec<Door>,
     ports: Ports,
     served: Served,
-    /// The heading of each, and an outcome for each door.
+    /// Each column's heading, and its outcome for each operation.
     columns: Vec<(&'static str, Vec<Outcome>)>,
-    wrong: Vec<String>,
+    wrong/*=>mismatches*/: Vec<String>,
 }
 
 impl Table {
@@ -37,20 +37,20 @@ impl Table {
         Table { doors, ports, served, columns: Vec::new(), wrong: Vec::new() }
     }
 
-    fn visit(&self, door: Door, shown: Shown) -> BoxFuture<'static, Result<BoxFuture<'static, Outcome>, Outcome>> {
+    fn visit/*=>probe*/(&self, door: Door, shown: Shown) -> BoxFuture<'static, Result<BoxFuture<'static, Outcome>, Outcome>> {
         enter(door, Visit::new(&self.ports, shown, &self.served)).boxed()
     }
 
-    /// A column of clients that come with what `of` says, beside what should come of that.
-    pub(super) async fn at_first(&mut self, heading: &'static str, of: impl Fn(&Door) -> (Shown, Outcome)) {
+    /// Adds a column of new connections. `of` returns each operation's credential and expected outcome.
+    pub(super) async fn at_first/*=>check_initial*/(&mut self, heading: &'static str, of: impl Fn(&Door) -> (Shown, Outcome)) {
         let visits: Vec<_> = self.doors.iter().map(|door| self.visit(*door, of(door).0)).collect();
         let outcomes = join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::In));
         self.add(heading, outcomes.collect(), |door| of(door).1);
     }
 
-    /// A column of clients that are all served when `change` happens, and should be put out by it. Returns how long the last of them
-    /// has stayed after it.
-    pub(super) async fn later(
+    /// Adds a column of clients that are being served when `change` happens, and that it must cut off. Returns the time
+    /// from the change until the last one was cut off.
+    pub(super) async fn later/*=>check_after_change*/(
         &mut self,
         heading: &'static str,
         shown: Shown,
@@ -71,7 +71,7 @@ impl Table {
         self.columns.push((heading, outcomes));
     }
 
-    /// Prints it, and notes what is not as it should be.
+    /// Prints the table, and reports each mismatch as a failure.
     pub(super) fn end(self, name: &str, report: &mut Report) {
         let line = |first: &str, cells: Vec<String>| {
             let cells: String = cells.iter().map(|cell| format!("{cell:18.17}")).collect();
@@ -86,7 +86,7 @@ impl Table {
     }
 }
 
-/// What comes of a visit that should have been served at first.
+/// Returns the final outcome of a probe that should initially have been served.
 fn end(entered: Result<BoxFuture<'static, Outcome>, Outcome>) -> BoxFuture<'static, Outcome> {
     match entered {
         Ok(inside) => timeout(TIMEOUT, inside).map(|ended| ended.unwrap_or(Outcome::In)).boxed(),

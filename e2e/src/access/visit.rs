@@ -1,4 +1,4 @@
-//! A client at a door: what it shows, how it speaks each protocol, and what comes of it.
+//! A probe: one client's attempt at an operation, with its credential, its protocol clients and its outcome.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,31 +25,30 @@ use weft_thrift_wire::{
     self as wire, Envelope, Exception, Head, Header, Limits, MessageType, Messages, Protocol, Transport, Tree,
 };
 
-/// The refusals that are told apart, with their statuses in HTTP and in gRPC.
+/// The rejections that the check distinguishes, with their HTTP and gRPC statuses.
 const REFUSALS: [(ErrorCode, u16, &str); 3] = [
     (ErrorCode::Unauthenticated, 401, "16"),
     (ErrorCode::PermissionDenied, 403, "7"),
     (ErrorCode::Overloaded, 429, "8"),
 ];
 
-/// Spellings of the headers that only nodes may set. Every request of a visit has them, with the value [`FORGED`].
+/// Spellings of the headers that only nodes may set. Every request of a probe has them, with the value [`FORGED`].
 pub(super) const FORGED_HEADERS: [&str; 4] = ["weft-principal", "Weft_Principal", "weft-slot", "weft.epoch"];
 pub(super) const FORGED: &str = "forged-by-the-client";
 
-/// What has come of a visit.
+/// The outcome of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It is served.
-    In,
+    In/*=>Served*/,
     Refused(ErrorCode),
-    /// Its stream or its connection has ended without a reason.
+    /// The stream or connection ended without a reason.
     Ended,
     /// Anything else.
     Failed(String),
 }
 
 impl Outcome {
-    /// Of a visit that is over.
+    /// Classifies the result of a finished probe.
     pub(super) fn of(ended: Result<()>) -> Outcome {
         let Err(error) = ended else { return Outcome::Ended };
         let is_cut = error.is::<std::io::Error>() || error.is::<h2::Error>() || error.is::<hyper::Error>();
@@ -88,23 +87,24 @@ impl Ports {
     }
 }
 
-/// What a client shows.
+/// The credential that a client presents.
 #[derive(Clone)]
-pub(super) enum Shown {
+pub(super) enum Shown/*=>Credential*/ {
     Nothing,
     Token(String),
     Certificate(Arc<ClientConfig>),
 }
 
-/// The numbers of the visits that are served: they say so themselves, or the instance does that they have come to.
-pub(super) type Served = watch::Sender<BTreeSet<u32>>;
+/// The numbers of the probes that have been served. A probe reports that itself, or the instance that its call reached
+/// does.
+pub(super) type Served/*=>ServedProbes*/ = watch::Sender<BTreeSet<u32>>;
 
-/// One client's try.
+/// One client's attempt at an operation.
 #[derive(Clone)]
-pub(super) struct Visit {
+pub(super) struct Visit/*=>Probe*/ {
     pub(super) number: u32,
     pub(super) ports: Ports,
-    pub(super) shown: Shown,
+    pub(super) shown/*=>credential*/: Shown,
     served: Served,
 }
 
@@ -114,12 +114,12 @@ impl Visit {
         Visit { number: NEXT.fetch_add(1, Ordering::Relaxed), ports: ports.clone(), shown, served: served.clone() }
     }
 
-    /// Notes that the node has let it in.
-    pub(super) fn is_in(&self) {
+    /// Records that the node has served this probe.
+    pub(super) fn is_in/*=>mark_served*/(&self) {
         self.served.send_if_modified(|served| served.insert(self.number));
     }
 
-    /// Resolves once it is served.
+    /// Resolves once this probe has been served.
     pub(super) async fn served(&self) {
         let _ = self.served.subscribe().wait_for(|served| served.contains(&self.number)).await;
     }
@@ -135,7 +135,7 @@ impl Visit {
         Ok(Box::new(TlsConnector::from(config.clone()).connect(ServerName::try_from("127.0.0.1")?, stream).await?))
     }
 
-    /// The head of a request to the client port.
+    /// Builds a request to the client port.
     pub(super) fn request(&self, method: &str, target: &str) -> request::Builder {
         let request = Request::builder().method(method).uri(target).header("host", &self.ports.client);
         let request = FORGED_HEADERS.into_iter().fold(request, |request, name| request.header(name, FORGED));
@@ -144,7 +144,7 @@ impl Visit {
             .fold(request, |request, token| request.header("authorization", format!("Bearer {token}")))
     }
 
-    /// The same to the admin port, as a browser makes it that has signed in.
+    /// Builds a request to the admin port, as a signed-in browser would.
     pub(super) fn browse(&self, method: &str, path: &str) -> request::Builder {
         let scheme = if matches!(self.shown, Shown::Certificate(_)) { "https" } else { "http" };
         let request = Request::builder().method(method).uri(path).header("host", &self.ports.admin);
@@ -172,7 +172,7 @@ impl Visit {
     }
 }
 
-/// Fails with the refusal that a text names, if it names one.
+/// Fails with the rejection that a text names, if any.
 pub(super) fn check_text(text: &[u8]) -> Result<()> {
     let text = String::from_utf8_lossy(text);
     match REFUSALS.iter().find(|(code, ..)| text.contains(reason(*code))) {
@@ -181,7 +181,7 @@ pub(super) fn check_text(text: &[u8]) -> Result<()> {
     }
 }
 
-/// Fails with the status of gRPC in these headers, if they have one and it is not OK.
+/// Fails with the gRPC status in these headers, unless it is absent or OK.
 pub(super) fn check_status(headers: &HeaderMap) -> Result<()> {
     let Some(status) = headers.get("grpc-status").filter(|status| *status != "0") else { return Ok(()) };
     match REFUSALS.iter().find(|(.., grpc)| status == grpc) {
@@ -190,11 +190,11 @@ pub(super) fn check_status(headers: &HeaderMap) -> Result<()> {
     }
 }
 
-/// A connection of HTTP/1.1.
+/// An HTTP/1.1 connection.
 pub(super) struct Http(http1::SendRequest<Full<Bytes>>);
 
 impl Http {
-    /// An answer that is no failure, with its body still to come.
+    /// Sends a request and returns the response with its body unread. Fails on an error status.
     pub(super) async fn begin(&mut self, request: request::Builder, body: &'static str) -> Result<Response<Incoming>> {
         self.0.ready().await?;
         let answer = self.0.send_request(request.body(body.into())?).await?;
@@ -208,31 +208,31 @@ impl Http {
         Ok(answer)
     }
 
-    /// The same with all of it read.
-    pub(super) async fn ask(&mut self, request: request::Builder, body: &'static str) -> Result<()> {
+    /// Like `begin`, but also reads the whole body.
+    pub(super) async fn ask/*=>complete*/(&mut self, request: request::Builder, body: &'static str) -> Result<()> {
         self.begin(request, body).await?.collect().await?;
         Ok(())
     }
 }
 
-/// A connection of gRPC.
+/// A gRPC connection.
 pub(super) struct Grpc {
     send: h2::client::SendRequest<Bytes>,
-    visit: Visit,
+    visit/*=>probe*/: Visit,
 }
 
-/// A call on it.
+/// A gRPC call in progress.
 pub(super) struct Call {
     send: h2::SendStream<Bytes>,
-    answer: h2::RecvStream,
+    answer/*=>response*/: h2::RecvStream,
     read: BytesMut,
 }
 
 impl Grpc {
-    /// Sends the first messages of a call, and waits for the head of its answer. `is_all`: no more of them come.
+    /// Sends a call's first messages and waits for the response headers. `is_all` ends the request stream.
     pub(super) async fn begin(&self, method: &str, first: &[impl prost::Message], is_all: bool) -> Result<Call> {
         let (answer, mut send) = self.open(method).await?;
-        // A call that is refused at once takes no more; its answer says why.
+        // If the call is already rejected, the send fails and the response has the reason.
         let _ = send.send_data(first.iter().flat_map(framed).collect(), is_all);
         let (head, answer) = answer.await?.into_parts();
         check_status(&head.headers)?;
@@ -266,12 +266,12 @@ impl Grpc {
 }
 
 impl Call {
-    /// Whether it is taken, the answer says.
+    /// Sends a message. A failure shows in the response.
     pub(super) fn send(&mut self, message: &impl prost::Message) {
         let _ = self.send.send_data(framed(message).into(), false);
     }
 
-    /// The next message of the answer; `None` at its end.
+    /// Returns the next response message, or `None` at the end.
     pub(super) async fn next<A: prost::Message + Default>(&mut self) -> Result<Option<A>> {
         loop {
             let length = self.read.get(1..5).map(|mut length| length.get_u32() as usize);
@@ -291,20 +291,20 @@ fn framed(message: &impl prost::Message) -> Vec<u8> {
     [&[0], &(message.encoded_len() as u32).to_be_bytes()[..], &message.encode_to_vec()].concat()
 }
 
-/// A connection of Thrift, with THeader.
+/// A Thrift connection that uses THeader.
 pub(super) struct Thrift {
     io: Box<dyn Io>,
     header: Header,
 }
 
 impl Thrift {
-    /// Calls `SERVICE:METHOD`, and waits for a result that is no failure.
+    /// Calls `SERVICE:METHOD`, and fails unless the result is a success.
     pub(super) async fn call(&mut self, name: &str, arguments: Vec<(i16, Tree)>) -> Result<()> {
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 0 };
         self.send(head.join(&Tree::Struct(arguments).write(head.protocol))).await
     }
 
-    /// The same for an encoded call in the binary protocol.
+    /// Like `call`, for a call that is already encoded in the binary protocol.
     pub(super) async fn send(&mut self, call: Vec<u8>) -> Result<()> {
         let protocol = Protocol::Binary;
         let limits = Limits::default();
@@ -321,11 +321,11 @@ impl Thrift {
         };
         let (head, result) = Head::split(&answer)?;
         if head.kind == MessageType::Exception {
-            let said = Exception::read(protocol, &result)?.message;
-            let code = said.split(':').next().and_then(code_of);
-            bail!(code.map_or(Outcome::Failed(said), Outcome::Refused));
+            let message = Exception::read(protocol, &result)?.message;
+            let code = message.split(':').next().and_then(code_of);
+            bail!(code.map_or(Outcome::Failed(message), Outcome::Refused));
         }
-        // Weft's own methods throw their first field, whose first field is the code.
+        // Weft's own methods return their exception in field 1, and its field 1 is the error code.
         match wire::field(protocol, &result, &[1, 1], limits)? {
             Some(code) => {
                 bail!(Outcome::Refused(ErrorCode::try_from(i64::from_be_bytes(code[..].try_into()?) as i32)?))

@@ -1,4 +1,4 @@
-//! What the cluster held, and how it is compared with what came back.
+//! The data of the original cluster, and its comparison with the restored one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,10 +15,11 @@ use crate::report::Report;
 pub(super) const ORDERS: &str = "orders";
 const NOTES: &str = "notes";
 const PARTITIONS: u32 = 8;
-/// Events of `ORDERS` before the first backup, and their size: tens of MiB, so that something can be killed meanwhile.
+/// The number and size of the events in `ORDERS` before the first backup: tens of MiB, so that there is time to kill a
+/// process.
 pub(super) const EVENTS: u64 = 5_000;
 const EVENT_BYTES: usize = 8 << 10;
-/// What the group has handled of each partition, with a hole in it.
+/// The offset ranges that the group has acked in each partition, with a gap between them.
 const HANDLED: [(u64, u64); 2] = [(0, 99), (200, 249)];
 const BILLING: &str = "billing";
 /// A service that has no settings but its descriptors.
@@ -27,32 +28,32 @@ const GREETER: &str = "weft.demo.v1.Greeter";
 /// By partition: how many events there are, and a hash of their offsets and contents.
 pub(super) type Digests = BTreeMap<u32, (u64, Vec<u8>)>;
 
-/// All that is compared.
+/// The state of a cluster that a restore must reproduce.
 #[derive(Debug)]
-pub(super) struct Was {
+pub(super) struct Was/*=>ClusterState*/ {
     pub(super) events: BTreeMap<&'static str, Digests>,
-    /// Where the group is, by partition.
+    /// The group's cursor and acked ranges, by partition.
     cursors: Vec<(u32, u64, Vec<(u64, u64)>)>,
-    /// Lines of what the cluster lists.
+    /// One line per topic, group, schedule, role, grant, service and quota.
     definitions: Vec<String>,
 }
 
-/// Makes topics, events and a definition of each kind.
+/// Creates topics, events and one definition of each kind.
 pub(super) async fn fill(client: &Client, node: &str) -> Result<()> {
-    let ask = |words: &[&str]| weft(&[&["--server", node], words].concat());
+    let cli = |words: &[&str]| weft(&[&["--server", node], words].concat());
     let partitions = PARTITIONS.to_string();
-    ask(&["topic", "create", ORDERS, "--partitions", &partitions])?;
-    ask(&["topic", "create", NOTES, "--partitions", "2", "--dedup-window", "10m"])?;
+    cli(&["topic", "create", ORDERS, "--partitions", &partitions])?;
+    cli(&["topic", "create", NOTES, "--partitions", "2", "--dedup-window", "10m"])?;
     publish(client, ORDERS, 0..EVENTS).await?;
     publish(client, NOTES, 0..10).await?;
     let settings = GroupSettings { max_deliveries: Some(5), ..GroupSettings::default() };
     client.groups().create(ORDERS, BILLING, StartAt::Earliest, settings).await?;
     let handled = (0..PARTITIONS).flat_map(|partition| HANDLED.map(|(first, last)| (partition, first, last)));
     client.groups().skip(ORDERS, BILLING, &handled.collect::<Vec<_>>()).await?;
-    ask(&["handler", "bind", ORDERS, "audit", "shop.Audit/Handle"])?;
-    ask(&["schedule", "create", "yearly", "--topic", NOTES, "--cron", "0 0 1 1 *", "--data", "go"])?;
-    ask(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
-    ask(&["grant", "add", "reader", "alice"])?;
+    cli(&["handler", "bind", ORDERS, "audit", "shop.Audit/Handle"])?;
+    cli(&["schedule", "create", "yearly", "--topic", NOTES, "--cron", "0 0 1 1 *", "--data", "go"])?;
+    cli(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
+    cli(&["grant", "add", "reader", "alice"])?;
     client.services().instance("shop.Cart", "127.0.0.1:9").register_once().await?;
     let keyed = ServiceSettings { balance: Some(Balance::Keyed), ..ServiceSettings::default() };
     client.services().configure("shop.Cart", keyed).await?;
@@ -75,10 +76,10 @@ pub(super) async fn publish(client: &Client, topic: &str, numbers: std::ops::Ran
     Ok(())
 }
 
-/// Events that `ORDERS` has, as far as anybody says.
+/// Returns the number of events in the partitions of `ORDERS` that respond.
 pub(super) async fn count(client: &Client) -> u64 {
     let described = client.topics().describe(ORDERS).await;
-    described.map_or(0, |described| described.partitions.iter().filter_map(|place| place.end_offset).sum())
+    described.map_or(0, |described| described.partitions.iter().filter_map(|partition| partition.end_offset).sum())
 }
 
 pub(super) async fn digests(client: &Client, topic: &str) -> Result<Digests> {
@@ -121,7 +122,7 @@ async fn cursors(client: &Client) -> Result<Vec<(u32, u64, Vec<(u64, u64)>)>> {
     let began = Instant::now();
     loop {
         let described = client.groups().describe(ORDERS, BILLING).await?;
-        // Those of partitions whose owners answer.
+        // A cursor is missing while its partition's leader does not respond.
         if described.cursors.len() == PARTITIONS as usize {
             let cursors = described.cursors.iter().map(|cursor| {
                 let acked = cursor.acked.iter().map(|range| (range.first, range.last)).collect();
@@ -129,7 +130,7 @@ async fn cursors(client: &Client) -> Result<Vec<(u32, u64, Vec<(u64, u64)>)>> {
             });
             return Ok(cursors.collect());
         }
-        ensure!(began.elapsed() < TIMEOUT, "not all owners say where the group is");
+        ensure!(began.elapsed() < TIMEOUT, "not all shard leaders report the group's cursor");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

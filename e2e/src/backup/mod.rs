@@ -1,8 +1,8 @@
-//! A cluster burns down: its backup, made while a node is killed, comes back in a new one, where the restore and a node are
-//! killed, too. All of it is there, each event once, at its offset, and groups are where they were.
+//! Disaster recovery. A backup is taken while a node is killed, and restored into a new cluster while the restore and a
+//! node are killed. Every event must be there once, at its offset, and groups must keep their positions.
 
 mod access;
-mod burnt;
+mod burnt/*=>dataset*/;
 mod moto;
 pub(crate) mod round_trip;
 pub(crate) mod s3;
@@ -25,29 +25,29 @@ use self::store::Store;
 use crate::frame;
 use crate::report::Report;
 
-/// How long anything may take that must come about.
+/// The longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// Objects that the S3 store takes before it refuses more.
-const ROOM: usize = 2;
+/// The number of objects that the S3 store accepts before it rejects uploads.
+const ROOM/*=>OBJECT_QUOTA*/: usize = 2;
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// A byte of an object is another when the backup is restored.
+    /// A bit of an object is flipped before the restore.
     Flip,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     frame: frame::Args<Break>,
-    /// Restores from a real S3 server, moto, which is installed for it: that takes a minute.
+    /// Also uses a real S3 server, moto. Installing it takes a minute.
     #[arg(long)]
     moto: bool,
 }
 
-/// Where an S3 store is, and the key for it.
+/// An S3 store's URL and credentials.
 #[derive(Clone, Deserialize)]
 struct Endpoint {
     url: String,
@@ -67,15 +67,15 @@ pub(crate) async fn run(args: Args) -> Report {
     report
 }
 
-async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-backup-").context("make a folder for backups")?;
-    let place = folder.path().to_str().context("a folder with a plain name")?;
+async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) -> Result<()> {
+    let folder = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
+    let location = folder.path().to_str().context("the path is not UTF-8")?;
     let store = Store::start().await?;
     let moto = args.moto.then(|| Moto::start("burnt")).transpose()?;
     let real = moto.as_ref().map(|(_, endpoint)| endpoint);
     let mut was = None;
     let old = async |cluster: &mut Cluster, report: &mut Report| {
-        was = Some(back_up(cluster, place, &store, report).await?);
+        was = Some(back_up(cluster, location, &store, report).await?);
         real.map_or(Ok(()), |real| back_up_to(real, &cluster.addresses(), report))
     };
     frame::on(Cluster::start(3).await?, args.frame.keep, report, old).await;
@@ -84,17 +84,17 @@ async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
     let object = largest(&folder.path().join("events"))?;
     flip(&object)?;
     if args.frame.how.is_none() {
-        let found = weft(&["backup", "verify", "--from", place]).err().context("a flipped byte is not seen")?;
-        ensure!(found.to_string().contains("files: 1 ("), "it is not told what is damaged: {found:#}");
+        let found = weft(&["backup", "verify", "--from", location]).err().context("a flipped byte is not seen")?;
+        ensure!(found.to_string().contains("files: 1 ("), "the error does not name the corruption: {found:#}");
     }
     let s3 = real.unwrap_or(&store.endpoint);
     let new = async |cluster: &mut Cluster, report: &mut Report| {
         if args.frame.how.is_none() {
-            restore_damaged(cluster, place).await?;
+            restore_damaged(cluster, location).await?;
             flip(&object)?;
-            weft(&["backup", "verify", "--from", place])?;
+            weft(&["backup", "verify", "--from", location])?;
         }
-        restore(cluster, place, s3, &was, report).await?;
+        restore(cluster, location, s3, &was, report).await?;
         restore_queue(cluster).await
     };
     frame::on(
@@ -107,15 +107,15 @@ async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Fills a cluster and backs it up twice, and a topic to a store that refuses more half-way.
-async fn back_up(cluster: &mut Cluster, place: &str, store: &Store, report: &mut Report) -> Result<Was> {
+/// Fills a cluster and backs it up twice. Also backs up one topic to a store that starts rejecting uploads halfway.
+async fn back_up(cluster: &mut Cluster, location: &str, store: &Store, report: &mut Report) -> Result<Was> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await?;
     burnt::fill(&client, &nodes[0]).await?;
 
     let began = Instant::now();
-    let mut creating = Running::start(&nodes, &["backup", "create", "--to", place])?;
-    creating.until("an object is written", async || Ok(largest(&Path::new(place).join("events")).is_ok())).await?;
+    let mut creating = Running::start(&nodes, &["backup", "create", "--to", location])?;
+    creating.until("an object is written", async || Ok(largest(&Path::new(location).join("events")).is_ok())).await?;
     cluster.kill(0)?;
     let first = creating.json()?;
     report.figure("create_s", round(began.elapsed()));
@@ -124,13 +124,13 @@ async fn back_up(cluster: &mut Cluster, place: &str, store: &Store, report: &mut
     ensure!(first["events"].as_u64() >= Some(EVENTS), "events are missing: {first}");
 
     burnt::publish(&client, ORDERS, EVENTS..EVENTS + EVENTS / 10).await?;
-    let second = Running::start(&nodes, &["backup", "create", "--to", place])?.json()?;
+    let second = Running::start(&nodes, &["backup", "create", "--to", location])?.json()?;
     let bytes = second["bytes"].as_u64();
     let written = second["written"].as_u64();
-    ensure!(written > Some(0) && written < bytes.map(|bytes| bytes / 2), "not only what is new was written: {second}");
+    ensure!(written > Some(0) && written < bytes.map(|bytes| bytes / 2), "the second backup is not incremental: {second}");
     report.figure("bytes", json!(bytes));
     report.figure("written", json!(written));
-    let listed = weft(&["--json", "backup", "list", "--from", place])?;
+    let listed = weft(&["--json", "backup", "list", "--from", location])?;
     let listed: Value = serde_json::from_str(&listed).context("JSON")?;
     ensure!(listed.as_array().is_some_and(|backups| backups.len() == 2), "listed is {listed}");
 
@@ -138,24 +138,24 @@ async fn back_up(cluster: &mut Cluster, place: &str, store: &Store, report: &mut
     let to_store = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
     let refused =
         Running::start_with(&nodes, &to_store, Some(&store.endpoint))?.json().err().context("the store was full")?;
-    ensure!(refused.to_string().contains("QuotaExceeded"), "it is not told what the store said: {refused:#}");
+    ensure!(refused.to_string().contains("QuotaExceeded"), "the store's error is not reported: {refused:#}");
     let list = ["backup", "list", "--from", "s3://burnt/weft"];
     let none =
         Running::start_with(&nodes, &list, Some(&store.endpoint))?.json().err().context("half a backup is listed")?;
     ensure!(none.to_string().contains("holds no backup"), "{none:#}");
     store.limit(usize::MAX);
     let stored = Running::start_with(&nodes, &to_store, Some(&store.endpoint))?.json()?;
-    ensure!(stored["written"].as_u64() < stored["bytes"].as_u64(), "what was there was written again: {stored}");
+    ensure!(stored["written"].as_u64() < stored["bytes"].as_u64(), "existing objects were uploaded again: {stored}");
     Was::read(&client).await
 }
 
-/// A topic goes to a real store, once, and only with the right key.
+/// Backs up a topic to a real store. It must be uploaded only once, and only with the right key.
 fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result<()> {
     let run = |arguments: &[&str], store| Running::start_with(nodes, arguments, Some(store))?.json();
     let create = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
     let wrong = Endpoint { secret: "wrong".into(), ..store.clone() };
-    let refused = run(&create, &wrong).err().context("a wrong key is taken")?;
-    ensure!(refused.to_string().contains("SignatureDoesNotMatch"), "it is not told what the store said: {refused:#}");
+    let refused = run(&create, &wrong).err().context("a wrong key is accepted")?;
+    ensure!(refused.to_string().contains("SignatureDoesNotMatch"), "the store's error is not reported: {refused:#}");
     let first = run(&create, store)?;
     let second = run(&create, store)?;
     ensure!(first["written"].as_u64() > Some(0) && second["written"] == 0, "written were {first}, then {second}");
@@ -165,25 +165,25 @@ fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result
     run(&["backup", "verify", "--from", "s3://burnt/weft"], store).map(drop)
 }
 
-/// A backup with a flipped bit is refused before anything is changed.
-async fn restore_damaged(cluster: &Cluster, place: &str) -> Result<()> {
+/// A backup with a flipped bit is rejected before anything is changed.
+async fn restore_damaged(cluster: &Cluster, location: &str) -> Result<()> {
     let nodes = cluster.addresses();
-    let restored = Running::start(&nodes, &["backup", "restore", "--from", place])?.json();
+    let restored = Running::start(&nodes, &["backup", "restore", "--from", location])?.json();
     let refused = restored.err().context("a flipped bit is restored")?;
     let topics = Client::connect(nodes).await?.topics().list().await?;
     ensure!(topics.is_empty(), "a damaged backup has left {} topics", topics.len());
-    ensure!(refused.to_string().contains("is corrupt"), "it is not told what is damaged: {refused:#}");
+    ensure!(refused.to_string().contains("is corrupt"), "the error does not name the corruption: {refused:#}");
     Ok(())
 }
 
-/// Brings it back, over a restore and a node that are killed, and compares.
-async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was, report: &mut Report) -> Result<()> {
+/// Restores the backup while the restore command and a node are killed, and compares the result with the original.
+async fn restore(cluster: &mut Cluster, location: &str, store: &Endpoint, was: &Was, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await?;
-    let arguments = ["backup", "restore", "--from", place];
+    let arguments = ["backup", "restore", "--from", location];
     let mut first = Running::start(&nodes, &arguments)?;
     first.until("events are there", async || Ok(burnt::count(&client).await > 0)).await?;
-    // If it has ended by now it is begun again all the same.
+    // The restore is repeated even if it has already finished.
     first.kill()?;
     let began = Instant::now();
     let before = burnt::count(&client).await;
@@ -205,22 +205,22 @@ async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was
     Running::start_with(&nodes, &beside, Some(store))?.json()?;
     let copied = burnt::digests(&client, "beside").await?;
     report.check(copied == was.events[ORDERS], || "a topic restored from S3 has other events".to_owned());
-    let apart = ["backup", "restore", "--from", place, "--topic", ORDERS, "--prefix", "old.", "--into", "copies"];
+    let apart = ["backup", "restore", "--from", location, "--topic", ORDERS, "--prefix", "old.", "--into", "copies"];
     Running::start(&nodes, &apart)?.json()?;
     let copied = burnt::digests(&client.in_namespace("copies"), &format!("old.{ORDERS}")).await?;
     report.check(copied == was.events[ORDERS], || "a topic in another namespace has other events".to_owned());
 
     burnt::publish(&client, ORDERS, 0..1).await?;
-    let refused = Running::start(&nodes, &arguments)?.json().err().context("events went among those of others")?;
-    ensure!(refused.to_string().contains("--as"), "it is not told what would help: {refused:#}");
+    let refused = Running::start(&nodes, &arguments)?.json().err().context("the restore wrote into a topic with other events")?;
+    ensure!(refused.to_string().contains("--as"), "the error suggests no remedy: {refused:#}");
     Ok(())
 }
 
-/// A topic that lets go of what all groups have handled keeps its events for the group that comes back last.
+/// A topic that deletes events once all groups have acked them must keep them for the group that is restored last.
 async fn restore_queue(cluster: &Cluster) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-backup-").context("make a folder for backups")?;
+    let folder = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
     let nodes = cluster.addresses();
-    let place = folder.path().to_str().context("a folder with a plain name")?;
+    let location = folder.path().to_str().context("the path is not UTF-8")?;
     let client = Client::connect(nodes.clone()).await?;
     let acked = Retention { acked: Some(true), ..Retention::default() };
     client.topics().create_kept("queue", 1, 0, Duration::ZERO, acked).await?;
@@ -231,23 +231,23 @@ async fn restore_queue(cluster: &Cluster) -> Result<()> {
         client.groups().create("queue", &group, StartAt::Earliest, GroupSettings::default()).await?;
         client.groups().skip("queue", &group, &[(0, 0, 99)]).await?;
     }
-    Running::start(&nodes, &["backup", "create", "--to", place, "--topic", "queue"])?.json()?;
-    Running::start(&nodes, &["backup", "restore", "--from", place, "--prefix", "again."])?.json()?;
+    Running::start(&nodes, &["backup", "create", "--to", location, "--topic", "queue"])?.json()?;
+    Running::start(&nodes, &["backup", "restore", "--from", location, "--prefix", "again."])?.json()?;
     let partitions = client.topics().describe("again.queue").await?.partitions;
     let held: Vec<_> = partitions.iter().map(|partition| (partition.start_offset, partition.end_offset)).collect();
     ensure!(held == [(Some(0), Some(100))], "of 100 events that a group waits for, a restored topic holds {held:?}");
     Ok(())
 }
 
-/// A command that runs; dropped, it is killed.
-struct Running(Option<Child>);
+/// A running command. Dropping it kills the process.
+struct Running/*=>BackupCommand*/(Option<Child>);
 
 impl Running {
     fn start(nodes: &[String], arguments: &[&str]) -> Result<Running> {
         Running::start_with(nodes, arguments, None)
     }
 
-    /// With the variables of an S3 store.
+    /// Starts a command, with the environment variables for `store` if there is one.
     fn start_with(nodes: &[String], arguments: &[&str], store: Option<&Endpoint>) -> Result<Running> {
         let mut command = command()?;
         command.args(["--json", "--server", &nodes.join(",")]).args(arguments);
@@ -261,14 +261,14 @@ impl Running {
         Ok(Running(Some(process.context("start weft backup")?)))
     }
 
-    /// Waits until something holds, or the command has ended.
+    /// Waits until a condition holds or the command has exited.
     async fn until(&mut self, what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
         let began = Instant::now();
         while !holds().await? {
             if self.0.as_mut().context("it runs")?.try_wait()?.is_some() {
                 return Ok(());
             }
-            ensure!(began.elapsed() < TIMEOUT, "after {TIMEOUT:?} it is not so that {what}");
+            ensure!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())
@@ -283,7 +283,7 @@ impl Running {
         Ok(())
     }
 
-    /// What it has printed in the end.
+    /// Waits for the command and returns its JSON output.
     fn json(mut self) -> Result<Value> {
         let output = self.0.take().context("it runs")?.wait_with_output()?;
         if !output.status.success() {
@@ -299,7 +299,7 @@ impl Drop for Running {
     }
 }
 
-/// The largest file in a folder and those in it.
+/// Returns the largest file in a directory tree.
 fn largest(folder: &Path) -> Result<PathBuf> {
     let mut folders = vec![folder.to_owned()];
     let mut found: Option<(u64, PathBuf)> = None;
@@ -317,7 +317,7 @@ fn largest(folder: &Path) -> Result<PathBuf> {
     found.map(|(_, path)| path).context("there is no file")
 }
 
-/// Flips a bit in the middle of a file; done twice, it is as it was.
+/// Flips a bit in the middle of a file. A second call restores it.
 fn flip(file: &Path) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let middle = bytes.len() / 2;

@@ -1,4 +1,4 @@
-//! An S3 store of others' making, which checks signatures: moto, in a Python of its own.
+//! moto, a third-party S3 server that verifies signatures, in its own Python environment.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -9,11 +9,11 @@ use weft_e2e::machine::{in_target, run};
 
 use super::Endpoint;
 
-/// One that runs; dropped, it is killed.
+/// A running moto server. Dropping it kills the process.
 pub(super) struct Moto(Child);
 
 impl Moto {
-    /// Installs it in the target folder unless it is there, and starts it with this bucket.
+    /// Installs moto in the target directory if necessary, and starts it with this bucket.
     pub(super) fn start(bucket: &str) -> Result<(Moto, Endpoint)> {
         let folder = in_target("e2e-moto")?;
         let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
@@ -26,9 +26,9 @@ impl Moto {
         let mut command = Command::new(python);
         command.arg(programs.join("s3_server.py")).arg(bucket).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut moto = Moto(command.spawn().context("start moto")?);
-        let mut said = String::new();
-        BufReader::new(moto.0.stdout.take().context("its stdout")?).read_line(&mut said)?;
-        Ok((moto, serde_json::from_str(&said).context("moto did not start")?))
+        let mut line = String::new();
+        BufReader::new(moto.0.stdout.take().context("stdout is piped")?).read_line(&mut line)?;
+        Ok((moto, serde_json::from_str(&line).context("moto did not start")?))
     }
 }
 

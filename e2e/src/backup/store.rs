@@ -18,22 +18,22 @@ use tokio::net::TcpListener;
 
 use super::Endpoint;
 
-/// All objects are as old as that.
+/// The modification time of all objects.
 const MODIFIED: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
 const MODIFIED_XML: &str = "2026-01-01T00:00:00.000Z";
 
-/// A store that runs. Cheap to clone.
+/// A running mock store. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Store {
-    /// It takes any key.
+    /// The store accepts any credentials.
     pub(super) endpoint: Endpoint,
     held: Arc<Mutex<Held>>,
 }
 
-struct Held {
+struct Held/*=>StoreState*/ {
     objects: BTreeMap<String, Bytes>,
-    /// How many more it takes.
-    room: usize,
+    /// The number of further uploads that the store accepts.
+    room/*=>uploads_left*/: usize,
     stall: Stall,
 }
 
@@ -67,9 +67,9 @@ impl Store {
         Ok(store)
     }
 
-    /// Takes so many more objects and refuses the rest.
-    pub(super) fn limit(&self, room: usize) {
-        self.held().room = room;
+    /// Accepts only `uploads` more uploads, and rejects the rest.
+    pub(super) fn limit(&self, uploads: usize) {
+        self.held().room = uploads;
     }
 
     pub(super) fn stall(&self, stall: Stall) {
@@ -92,7 +92,7 @@ impl Store {
         self.held.lock().expect("nothing panics while it holds the objects")
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn answer/*=>respond*/(&self, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let key = decoded(head.uri.path().trim_start_matches('/'));
         let listing = head.uri.query().filter(|query| query.contains("list-type=2"));
@@ -124,14 +124,14 @@ impl Store {
         answer(StatusCode::OK, &[], Bytes::new())
     }
 
-    /// `range`: as `bytes=0-4095`.
+    /// `range` has the form `bytes=0-4095`.
     fn get(&self, key: &str, range: Option<&str>) -> Response<Bytes> {
         let Some(object) = self.held().objects.get(key).cloned() else {
             return said(StatusCode::NOT_FOUND, "NoSuchKey");
         };
-        let asked = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
+        let bounds = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
         let Some((first, last)) =
-            asked.and_then(|(first, last)| Some((first.parse::<usize>().ok()?, last.parse::<usize>().ok()?)))
+            bounds.and_then(|(first, last)| Some((first.parse::<usize>().ok()?, last.parse::<usize>().ok()?)))
         else {
             return answer(StatusCode::OK, &[], object);
         };
@@ -158,11 +158,11 @@ impl Store {
     }
 }
 
-fn said(status: StatusCode, code: &str) -> Response<Bytes> {
+fn said/*=>error_response*/(status: StatusCode, code: &str) -> Response<Bytes> {
     answer(status, &[], format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>").into())
 }
 
-fn answer(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> Response<Bytes> {
+fn answer/*=>build_response*/(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> Response<Bytes> {
     let mut response = Response::builder().status(status).header("etag", "\"1\"").header("last-modified", MODIFIED);
     for (name, value) in headers {
         response = response.header(*name, *value);

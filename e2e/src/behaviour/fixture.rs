@@ -1,4 +1,4 @@
-//! What a case works with: the frontend under test, a topic of its own, and the Rust SDK to set up and inspect the cluster.
+//! The context of a case: the frontend under test, its own topic, and the Rust SDK to set up and inspect the cluster.
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! A node without other clients, whose metrics therefore show when it has detected a disconnect.
 //!
-//! Detection is not immediate. HTTP/1.1 clients may half-close, so only a failed write tells the node that a client has left.
+//! Detection is not immediate. HTTP/1.1 clients may half-close, so the node detects a disconnect only when a write
+//! fails.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the CLI reports when a node has reached its connection limit.
+//! The CLI's error when a node has reached its connection limit.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Files that go up and come back by the command line, over connections that break in between.
+//! File uploads and downloads with the CLI, over connections that break partway.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -13,15 +13,15 @@ use weft_e2e::cluster::weft;
 
 use super::REFUSED_MAX;
 
-/// The file's size: several times what a connection may have under way.
+/// The file's size: several times the data that a connection may have in flight.
 const FILE_BYTES: usize = 24 << 20;
-/// A connection breaks behind so much.
+/// A connection breaks after this many bytes.
 const CUT_BYTES: i64 = 8 << 20;
 
-/// An upload and a download each lose their node, and go on at another.
+/// An upload and a download each lose their connection, and resume at the next server address.
 pub(super) fn files(node: &str) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-files-").context("make a folder")?;
-    let path = |name: &str| folder.path().join(name).to_str().map(str::to_owned).context("a folder with a plain name");
+    let folder = TempDir::with_prefix("weft-e2e-files-").context("create a directory")?;
+    let path = |name: &str| folder.path().join(name).to_str().map(str::to_owned).context("the path is not UTF-8");
     let film = path("film.bin")?;
     let copy = path("copy.bin")?;
     let bytes: Vec<u8> =
@@ -30,11 +30,11 @@ pub(super) fn files(node: &str) -> Result<()> {
     weft(&["--server", node, "topic", "create", "films", "--partitions", "2"])?;
 
     let first = Cut::before(node)?;
-    let said = weft(&["--server", &first.and(node), "--json", "file", "upload", "films", &film])?;
+    let output = weft(&["--server", &first.and(node), "--json", "file", "upload", "films", &film])?;
     ensure!(first.is_cut(), "the upload's connection did not break");
-    let stored: Value = serde_json::from_str(&said).with_context(|| format!("no JSON: {said}"))?;
+    let stored: Value = serde_json::from_str(&output).with_context(|| format!("no JSON: {output}"))?;
     let id = stored["id"].as_str().context("the file has an id")?;
-    ensure!(stored["size"] == FILE_BYTES, "it has another size: {said}");
+    ensure!(stored["size"] == FILE_BYTES, "it has another size: {output}");
 
     let listed = weft(&["--server", node, "file", "list", "films"])?;
     ensure!(listed.lines().count() == 2 && listed.contains(id) && listed.contains("film.bin"), "listed is: {listed}");
@@ -45,7 +45,7 @@ pub(super) fn files(node: &str) -> Result<()> {
     refusals(node, &path("nothing")?)
 }
 
-/// What is wrong is told at once.
+/// Invalid commands fail promptly, with the reason.
 fn refusals(node: &str, nothing: &str) -> Result<()> {
     let wrong: [(&[&str], &str); 4] = [
         (&["upload", "films", nothing], nothing),
@@ -53,17 +53,17 @@ fn refusals(node: &str, nothing: &str) -> Result<()> {
         (&["download", "99-0-0"], "there is no file"),
         (&["describe", "nonsense"], "there is no file"),
     ];
-    for (command, told) in wrong {
+    for (command, expected) in wrong {
         let began = Instant::now();
-        let refused = weft(&[&["--server", node, "file"], command].concat()).err().context("it is done")?.to_string();
-        ensure!(refused.contains(told), "{command:?}: it is not told {told:?}: {refused}");
-        ensure!(began.elapsed() < REFUSED_MAX, "{command:?}: it took {:?} to say so", began.elapsed());
+        let refused = weft(&[&["--server", node, "file"], command].concat()).err().context("the command succeeded")?.to_string();
+        ensure!(refused.contains(expected), "{command:?}: the error lacks {expected:?}: {refused}");
+        ensure!(began.elapsed() < REFUSED_MAX, "{command:?}: it took {:?} to fail", began.elapsed());
     }
     Ok(())
 }
 
-/// Stands before a node, and ends all connections for good once so much has passed.
-struct Cut {
+/// A TCP proxy in front of a node. It permanently closes all connections once `CUT_BYTES` have passed.
+struct Cut/*=>CuttingProxy*/ {
     address: String,
     left: Arc<AtomicI64>,
 }
@@ -91,7 +91,7 @@ impl Cut {
         Ok(Cut { address, left })
     }
 
-    /// Itself, and the node behind it, as servers of a command.
+    /// Returns a `--server` value with the proxy first and then the node.
     fn and(&self, node: &str) -> String {
         format!("{},{node}", self.address)
     }
@@ -101,7 +101,7 @@ impl Cut {
     }
 }
 
-fn carry(mut from: TcpStream, mut to: TcpStream, left: &AtomicI64) {
+fn carry/*=>copy_until_cut*/(mut from: TcpStream, mut to: TcpStream, left: &AtomicI64) {
     let mut buffer = vec![0; 64 << 10];
     while left.load(Ordering::Relaxed) > 0
         && let Ok(count @ 1..) = from.read(&mut buffer)

@@ -42,13 +42,13 @@ struct Page {
     /// Setup script, run before the commands.
     before: &'static str,
     /// Placeholders in the commands, such as hosts and IDs, and their replacements.
-    stands_for: &'static [(&'static str, &'static str)],
+    stands_for/*=>placeholders*/: &'static [(&'static str, &'static str)],
     /// Substrings of commands that must fail.
     refused: &'static [&'static str],
     /// Substrings of commands that never exit. They are stopped after their first output.
     endless: &'static [&'static str],
     /// Substrings of commands that are skipped, each with the reason.
-    left_out: &'static [(&'static str, &'static str)],
+    left_out/*=>skipped*/: &'static [(&'static str, &'static str)],
     /// Assertions, run after the commands.
     after: &'static str,
 }
@@ -143,7 +143,7 @@ fn all_have_a_page(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The address of a server that answers 200 to requests without a body.
+/// Starts a server that responds with 200 to requests without a body, and returns its address.
 fn serve() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").context("listen as a server of HTTP")?;
     let address = listener.local_addr()?.to_string();
@@ -168,7 +168,7 @@ impl Page {
         if script.is_empty() {
             return Ok(());
         }
-        let folder = TempDir::with_prefix("weft-e2e-manual-").context("make a folder")?;
+        let folder = TempDir::with_prefix("weft-e2e-manual-").context("create a directory")?;
         let home = folder.path();
         let dev = Dev::start(home, self.flags)?;
         let node = format!("127.0.0.1:{}", dev.port);
@@ -182,14 +182,14 @@ impl Page {
         shell.env("WEFT_SERVER", &node).env("WEFT_NODE__ADMIN_LISTEN", &admin).env("NODE", &node).env("ADMIN", &admin);
         shell.env("SERVER", server);
         let output = shell.stdin(Stdio::null()).output().context("start a shell")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        let last: Vec<&str> = said.lines().rev().take(20).collect();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last: Vec<&str> = stderr.lines().rev().take(20).collect();
         let last: Vec<&str> = last.into_iter().rev().collect();
         ensure!(output.status.success(), "{}: {}", output.status, last.join("\n"));
         Ok(())
     }
 
-    /// All commands of the page, one after another.
+    /// Returns the page's commands as one shell script.
     fn script(&self, page: &str) -> Result<String> {
         let commands = shell_lines(page);
         let left_out: Vec<&str> = self.left_out.iter().map(|(part, _)| *part).collect();
@@ -201,7 +201,7 @@ impl Page {
         let mut script = String::new();
         for line in commands.iter().filter(|line| !has(line, &left_out)) {
             let is_harmless = HARMLESS.iter().any(|start| line.starts_with(start));
-            ensure!(is_harmless, "`{line}` cannot be run; give the reason in the page's `left_out`");
+            ensure!(is_harmless, "`{line}` cannot be run; give the reason in the page's `skipped`");
             let here = self.stands_for.iter().fold(line.clone(), |line, (made_up, here)| line.replace(made_up, here));
             script += &match (has(line, self.refused), has(line, self.endless)) {
                 (true, _) => format!("if {here}\nthen exit 1; fi\n"),
@@ -213,8 +213,8 @@ impl Page {
     }
 }
 
-/// The commands of the blocks for shells. A line that ends with a backslash goes on, and one with a here-document to its end.
-/// What commands print belongs in blocks of `text`.
+/// Returns the commands in a page's shell code blocks. Joins lines that end with a backslash, and keeps a here-document
+/// with its command. Command output belongs in `text` blocks.
 fn shell_lines(page: &str) -> Vec<String> {
     let mut lines = Vec::<String>::new();
     let mut language = None;

@@ -1,4 +1,4 @@
-//! What single options and lines of the output promise, and the example that people begin with.
+//! Individual options and output lines of the CLI, and the quickstart example.
 
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -12,37 +12,38 @@ use weft_sdk::Client;
 use super::until;
 use crate::faults::http2::{SERVICE, instance, register};
 
-/// A call that is given up while its method runs may have had its effect.
+/// A call that times out while its method runs is reported as possibly having taken effect.
 pub(super) async fn call_timeout(node: &str) -> Result<()> {
     let _registration = register(&[node.to_owned()], &instance(h2::server::Builder::new()).await?).await?;
-    let folder = TempDir::with_prefix("weft-e2e-call-").context("make a folder")?;
+    let folder = TempDir::with_prefix("weft-e2e-call-").context("create a directory")?;
     let file = folder.path().join("rude.proto");
     let proto = "syntax = 'proto3'; package faults; message Empty {} service Rude { rpc Deaf(Empty) returns (Empty); }";
     std::fs::write(&file, proto)?;
     let method = format!("{SERVICE}/Deaf");
-    let file = file.to_str().context("a folder with a plain name")?;
+    let file = file.to_str().context("the path is not UTF-8")?;
     let called = weft(&["--server", node, "call", &method, "--proto", file, "--timeout", "500ms", "--json", "{}"]);
-    let said = called.err().context("a method that says nothing has answered")?.to_string();
-    ensure!(said.contains(r#""code":"DEADLINE""#) && said.contains(r#""retry":"IF_IDEMPOTENT""#), "{said}");
+    let error = called.err().context("a method that never responds returned a result")?.to_string();
+    ensure!(error.contains(r#""code":"DEADLINE""#) && error.contains(r#""retry":"IF_IDEMPOTENT""#), "{error}");
     Ok(())
 }
 
-/// A method that the service's reflection does not know is taken only with `--force`. `target`: leads to a `weft dev`.
+/// A method that the service's reflection does not list is accepted only with `--force`. `target` has the flags that
+/// select a `weft dev`.
 pub(super) fn unknown_method(target: &[&str]) -> Result<()> {
     const GREETER: &str = "weft.demo.v1.Greeter";
     let service = |words: &[&str]| weft(&[target, &["service"], words].concat());
     let known = format!("{GREETER}/Greet");
     let unknown = format!("{GREETER}/Wave");
     service(&["configure", GREETER, "--add-idempotent", &known])?;
-    let refused = service(&["configure", GREETER, "--add-idempotent", &unknown]).err().context("it is taken")?;
-    ensure!(refused.to_string().contains("use --force to add it anyway"), "it does not say what helps: {refused}");
+    let refused = service(&["configure", GREETER, "--add-idempotent", &unknown]).err().context("it is accepted")?;
+    ensure!(refused.to_string().contains("use --force to add it anyway"), "the error suggests no remedy: {refused}");
     ensure!(!service(&["describe", GREETER])?.contains("Wave"), "it is there although it was refused");
     service(&["configure", GREETER, "--add-idempotent", &unknown, "--force"])?;
     ensure!(service(&["describe", GREETER])?.contains("Wave"), "it is not there with --force");
     Ok(())
 }
 
-/// A group's description names the consumer that is connected, and none when that has gone.
+/// A group's description lists the connected consumer, and none after it has closed.
 pub(super) async fn members(node: &str) -> Result<()> {
     let client = Client::connect([node]).await?;
     client.topics().create("watched", 1).await?;
@@ -54,18 +55,18 @@ pub(super) async fn members(node: &str) -> Result<()> {
     let member = members()?[0].take();
     let text = describe(&[])?;
     for part in ["id", "address"] {
-        let told = member[part].as_str().filter(|told| !told.is_empty());
-        ensure!(told.is_some_and(|told| text.contains(told)), "the {part} of {member} is not in {text}");
+        let value = member[part].as_str().filter(|value| !value.is_empty());
+        ensure!(value.is_some_and(|value| text.contains(value)), "the {part} of {member} is not in {text}");
     }
     consumer.close().await?;
     until("no consumer is listed", || Ok(describe(&[])?.contains("no consumer is connected")))
 }
 
-/// A certificate ends after as many days as were asked for.
+/// A certificate expires after the requested number of days.
 pub(super) fn certificate_days() -> Result<()> {
     const DAYS: u64 = 30;
-    let folder = TempDir::with_prefix("weft-e2e-ca-").context("make a folder")?;
-    let dir = folder.path().to_str().context("a folder with a plain name")?;
+    let folder = TempDir::with_prefix("weft-e2e-ca-").context("create a directory")?;
+    let dir = folder.path().to_str().context("the path is not UTF-8")?;
     let end_s = || anyhow::Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + DAYS * 86_400);
     weft(&["ca", "init", "--dir", dir])?;
     let earliest = end_s()?;
@@ -80,7 +81,7 @@ pub(super) fn certificate_days() -> Result<()> {
     Ok(())
 }
 
-/// It may be run again, and handles then what it has just published.
+/// The quickstart can be run twice, and each run handles the events that it published.
 pub(super) fn quickstart(node: &str) -> Result<()> {
     let program = std::env::current_exe()?.with_file_name("quickstart");
     for run in ["first", "second"] {

@@ -1,4 +1,4 @@
-//! An old copy that nobody can detect forms a majority with a node that was down. The third node's replicas then contradict their
+//! An undetectable old copy forms a majority with a node that was down. The third node's replicas then contradict their
 //! leaders, and must be fenced and rebuilt.
 
 use std::fs;

@@ -1,5 +1,5 @@
-//! P9: whatever becomes of one node's files while it is down, it comes back by itself: nothing is lost, no node ends,
-//! and the others go on meanwhile.
+//! P9: whatever happens to one node's files while it is down, it recovers automatically. Nothing is lost, no node
+//! exits, and the others keep serving.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,38 +12,39 @@ use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
 use super::load::Load;
 use super::old_folder::copy_folder;
 
-/// How long the node may take until all is as it should be, damage or not.
+/// How long the node may take to recover from any damage.
 const HEALED_MAX: Duration = Duration::from_secs(30);
-/// The same in the check of every day, whose machine may be slow and has other work.
+/// The limit for the routine check, whose machine may be slow and busy.
 const HEALED_BUSY_MAX: Duration = Duration::from_secs(180);
-/// How long it runs between two damages: a checkpoint comes in this time.
+/// How long the node runs between two rounds. This includes a checkpoint.
 const BETWEEN: Duration = Duration::from_secs(1);
-/// The longest that any partition may be without a receipt. The others elect at once, long before Raft's own election.
+/// The longest that any partition may be without a receipt. The other nodes elect a leader immediately, long before
+/// Raft's own election timeout.
 const GAP_MAX: Duration = Duration::from_secs(25);
 const SETTINGS: [(&str, &str); 2] =
     [("WEFT_STORAGE__CHECKPOINT_INTERVAL", "500ms"), ("WEFT_RAFT__SHARD_ELECTION", "30s")];
-/// The node whose files suffer.
+/// The node whose files are damaged.
 const VICTIM: usize = 2;
-/// The node whose files are taken in their place.
+/// The node that provides the files for `Damage::Swapped`.
 const OTHER: usize = 1;
 
-/// What becomes of a file.
+/// The kinds of damage to a file.
 #[derive(Clone, Copy, Debug)]
 enum Damage {
-    /// A bit in its middle is another.
+    /// A bit in the middle is flipped.
     Flipped,
-    /// Its second half is gone.
+    /// The second half is truncated.
     Cut,
     /// Nothing but zeros.
     Zeroed,
     Deleted,
-    /// As it was some time ago.
+    /// An earlier version of the file.
     Older,
     /// Another node's file of the same name, or of the same kind if it has none.
     Swapped,
 }
 
-/// Which files, all of the kind at once.
+/// The kinds of files. A round damages all files of one kind.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     /// The journal's newest file.
@@ -52,7 +53,7 @@ enum Kind {
     Journal,
     Manifest,
     Current,
-    /// What checkpoints write per group.
+    /// The per-group state that checkpoints write.
     State,
     Segments,
     Identity,
@@ -60,7 +61,7 @@ enum Kind {
     Starts,
 }
 
-/// One after another on the same cluster. Every kind, and every damage, at least once.
+/// The routine check's rounds, which run sequentially on one cluster. They cover every kind of file and of damage.
 const ROUNDS: &[(Kind, Damage)] = &[
     (Kind::JournalEnd, Damage::Deleted),
     (Kind::JournalEnd, Damage::Older),
@@ -87,14 +88,14 @@ const KINDS: [Kind; 9] = [
 const DAMAGES: [Damage; 6] =
     [Damage::Flipped, Damage::Cut, Damage::Zeroed, Damage::Deleted, Damage::Older, Damage::Swapped];
 
-/// Some rounds of the table.
+/// Runs a subset of the combinations.
 pub(super) async fn check() -> Result<Value> {
     rounds(ROUNDS, HEALED_BUSY_MAX).await
 }
 
-/// The whole table: each kind of file, each damage.
+/// Runs every kind of damage on every kind of file.
 pub(super) async fn check_all() -> Result<Value> {
-    // One file of an identity that is another node's is for a person to judge: it is refused, and says so.
+    // An identity file from another node needs an operator's decision, so the node refuses to start and reports it.
     let judged = |kind, damage| matches!((kind, damage), (Kind::Identity | Kind::IdentityCopy, Damage::Swapped));
     let all = KINDS.into_iter().flat_map(|kind| DAMAGES.map(|damage| (kind, damage)));
     rounds(&all.filter(|(kind, damage)| !judged(*kind, *damage)).collect::<Vec<_>>(), HEALED_MAX).await
@@ -107,7 +108,7 @@ async fn rounds(rounds: &[(Kind, Damage)], healed_max: Duration) -> Result<Value
     for (kind, damage) in rounds {
         let name = format!("{kind:?} {damage:?}");
         let earlier = cluster.folder(VICTIM).with_extension("earlier");
-        copy_folder(&cluster.folder(VICTIM), &earlier).context("copy the folder of a node that runs")?;
+        copy_folder(&cluster.folder(VICTIM), &earlier).context("copy the data directory of a running node")?;
         tokio::time::sleep(BETWEEN).await;
         cluster.kill(VICTIM)?;
         let files = apply(&cluster, *kind, *damage, &earlier).with_context(|| name.clone())?;
@@ -134,7 +135,7 @@ async fn rounds(rounds: &[(Kind, Damage)], healed_max: Duration) -> Result<Value
     Ok(json!({"healed_s": healed, "events": published.events, "longest_gap_ms": gap}))
 }
 
-/// Waits until all nodes say that all is well, and the victim has no replica that is out of use.
+/// Waits until the cluster is healthy and the damaged node has no fenced replica.
 async fn healed_by(cluster: &mut Cluster, deadline: Instant) -> Result<()> {
     loop {
         cluster.wait_healthy(deadline.saturating_duration_since(Instant::now())).await?;
@@ -143,12 +144,12 @@ async fn healed_by(cluster: &mut Cluster, deadline: Instant) -> Result<()> {
         if fenced.context("the node counts its fenced groups")?.ends_with(" 0") {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "status says healthy, but the node's replicas are not all in use");
+        ensure!(Instant::now() < deadline, "the cluster is healthy, but the node's replicas are not all in use");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Does the damage and says to how many files.
+/// Applies the damage, and returns the number of files affected.
 fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Result<usize> {
     let folder = cluster.folder(VICTIM);
     let files = files_of(&folder, kind)?;
@@ -169,7 +170,7 @@ fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Resul
             Damage::Zeroed => vec![0; bytes.len()],
             Damage::Older => match fs::read(earlier.join(path.strip_prefix(&folder)?)) {
                 Ok(bytes) => bytes,
-                // It is younger than that.
+                // The file did not exist yet.
                 Err(_) => {
                     fs::remove_file(path)?;
                     continue;
@@ -191,15 +192,15 @@ fn files_of(folder: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     walk(folder, &mut files)?;
     let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let in_folder = |path: &Path, prefix: &str| {
+    let in_directory = |path: &Path, prefix: &str| {
         path.parent().and_then(Path::file_name).is_some_and(|parent| parent.to_string_lossy().starts_with(prefix))
     };
     files.retain(|path| match kind {
-        Kind::Journal | Kind::JournalEnd => in_folder(path, "journal"),
+        Kind::Journal | Kind::JournalEnd => in_directory(path, "journal"),
         Kind::Manifest => name(path).starts_with("MANIFEST-"),
         Kind::Current => name(path) == "CURRENT",
         Kind::State => name(path).starts_with("meta-"),
-        Kind::Segments => in_folder(path, "t"),
+        Kind::Segments => in_directory(path, "t"),
         Kind::Identity => name(path) == "FORMAT",
         Kind::IdentityCopy => name(path) == "FORMAT.copy",
         Kind::Starts => name(path) == "STARTS",

@@ -1,5 +1,5 @@
-//! More idle clients than a node has descriptors for, which move on to the next node where they are not served: the nodes
-//! keep what storage and links need, and none ends.
+//! More idle clients than a node has file descriptors for. A client that is not served tries the next node. The nodes
+//! must reserve descriptors for storage and links, and none may exit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,12 +18,12 @@ use weft_sdk::{Ack, Client};
 const NODE_DESCRIPTORS: u32 = 1_024;
 const IDLE_CLIENTS: usize = 1_100;
 const TOPICS: usize = 12;
-/// How long the clients come and go at least, and until most of them are served.
+/// The minimum duration of the load, and the time limit for serving most clients.
 const LASTS: Duration = Duration::from_secs(4);
 const SERVED_MAX: Duration = Duration::from_secs(120);
-/// A client that hears nothing for this long tries the next node.
+/// A client that receives nothing for this long tries the next node.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the publisher is patient with nodes that have so much to do.
+/// The publisher's timeout, which is long because the nodes are overloaded.
 const PUBLISHED_MAX: Duration = Duration::from_secs(60);
 /// The preface of HTTP/2 and empty settings.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -33,7 +33,7 @@ pub(super) async fn check() -> Result<Value> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })
         .context("raise this process's own limit of descriptors")?;
-    // Checkpoints and new journal files all the time: each opens files.
+    // Force frequent checkpoints and new journal files, because each opens files.
     let variables = [
         ("WEFT_STORAGE__CHECKPOINT_INTERVAL", "500ms"),
         ("WEFT_STORAGE__JOURNAL_SLOT_BYTES", "1MiB"),
@@ -52,7 +52,7 @@ pub(super) async fn check() -> Result<Value> {
     let mut events = 0u32;
     let mut most = 0;
     let mut topic = 0;
-    // Three nodes have room for about half as many again; on one of them alone there is none for all.
+    // Three nodes can serve about 1.5 times this many clients, but one node cannot serve them all.
     while began.elapsed() < LASTS || most <= IDLE_CLIENTS / 2 && began.elapsed() < SERVED_MAX {
         if topic < TOPICS {
             publisher.topics().create(&format!("topic-{topic}"), 4).await?;
@@ -74,8 +74,8 @@ pub(super) async fn check() -> Result<Value> {
     Ok(json!({"idle_clients": IDLE_CLIENTS, "served_at_most": most, "events": events}))
 }
 
-/// One idle client: stays where it is served, goes to the next node where it is not. All begin with the first node.
-async fn wander(addresses: Vec<String>, served: Arc<AtomicUsize>) {
+/// Runs one idle client. It starts at the first node, stays while it is served, and otherwise tries the next node.
+async fn wander/*=>idle_client*/(addresses: Vec<String>, served: Arc<AtomicUsize>) {
     for turn in 0.. {
         let address = &addresses[turn % addresses.len()];
         let Ok(Ok(mut connection)) = timeout(TIMEOUT, TcpStream::connect(address)).await else { continue };
@@ -90,7 +90,7 @@ async fn wander(addresses: Vec<String>, served: Arc<AtomicUsize>) {
     }
 }
 
-/// Whether the node's first frames are settings without a GOAWAY behind them.
+/// Returns whether the node's first two frames arrive and neither is a GOAWAY.
 async fn is_served(connection: &mut TcpStream) -> bool {
     let mut frame = [0; 9];
     for _ in 0..2 {

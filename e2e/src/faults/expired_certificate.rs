@@ -1,4 +1,5 @@
-//! A node's certificate expires while it runs: it is not ready and says why, and takes a new one without a restart.
+//! A node's certificate expires while it runs. The node reports that it is not ready and why, and loads a new
+//! certificate without a restart.
 
 use std::fs;
 use std::path::Path;
@@ -10,39 +11,40 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
-/// How long a certificate is good, try by try: a node on a slow machine finds one expired before it has taken it.
-const LIVES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
+/// The certificate lifetimes to try. On a slow machine, a short one can expire before the node has loaded it.
+const LIVES/*=>LIFETIMES*/: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start(1).await?;
     let ca = cluster.ca()?;
     let admin = cluster.admin_addresses().remove(0);
-    let said = expire(&cluster, Path::new(&ca), &admin).await?;
+    let message = expire(&cluster, Path::new(&ca), &admin).await?;
     weft(&["ca", "issue", "n1", "--dir", &ca, "--ip", "127.0.0.1", "--replace"])?;
     cluster.signal(0, Signal::HUP)?;
     weft(&["health", "--admin-listen", &admin, "--wait", "60s"]).context("with a new certificate")?;
     cluster.check_alive()?;
-    Ok(json!({"said": said}))
+    Ok(json!({"said": message}))
 }
 
-/// Gives the node a certificate that ends soon, and returns what `weft health` says then.
+/// Gives the node a certificate that expires soon, and returns the error of `weft health` after the expiry.
 async fn expire(cluster: &Cluster, ca: &Path, admin: &str) -> Result<String> {
     for life in LIVES {
         shorten(ca, life)?;
         cluster.signal(0, Signal::HUP)?;
         let deadline = Instant::now() + 2 * life;
         while Instant::now() < deadline {
-            let said = weft(&["health", "--admin-listen", admin]).err().map(|error| error.to_string());
-            if let Some(said) = said.filter(|said| said.contains("has expired") && said.contains("weft ca issue")) {
-                return Ok(said);
+            let message = weft(&["health", "--admin-listen", admin]).err().map(|error| error.to_string());
+            if let Some(message) = message.filter(|message| message.contains("has expired") && message.contains("weft ca issue")) {
+                return Ok(message);
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
-    bail!("the node does not say that its certificate has expired")
+    bail!("the node does not report that its certificate has expired")
 }
 
-/// Replaces the certificate of n1 by one for the same key that is good for `life`. `weft ca issue` counts in days.
+/// Replaces n1's certificate with one for the same key that is valid for `life`. `weft ca issue` only supports whole
+/// days.
 fn shorten(ca: &Path, life: Duration) -> Result<()> {
     let read = |name: &str| fs::read_to_string(ca.join(name)).with_context(|| format!("read {name}"));
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;

@@ -1,5 +1,5 @@
-//! Far more calls at one door than its node can serve, whose clients come again at once, and acks without end: no node is taken
-//! for silent or dead, and events go on.
+//! Floods one node with far more calls than it can serve, from clients that retry immediately, and then with acks. No
+//! node may be suspected or declared dead, and publishing must continue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,30 +24,31 @@ use weft_proto::v1::{AckFrame, OffsetRange, SubscribeOpen, SubscribeRequest, sub
 use super::load::Load;
 
 const CONNECTIONS: usize = 100;
-/// The topic of the events that go on, whose acks flood the door.
+/// The topic of the background publisher and of the ack flood.
 const TOPIC: &str = "beside";
 const PARTITIONS: u32 = 4;
-/// How long a flood's first answer may take: it begins behind all others.
-const ANSWERED_MAX: Duration = Duration::from_secs(120);
-/// Verdicts of links that must not be given.
+/// How long a flood's first response may take. The flood has the lowest scheduling priority.
+const ANSWERED_MAX/*=>FIRST_RESPONSE_MAX*/: Duration = Duration::from_secs(120);
+/// The counters of peer status changes, which must not increase.
 const VERDICTS: [&str; 2] = ["weft_link_deaths_total", "weft_link_suspicions_total"];
 
-/// For as long as CI has.
+/// A short flood, for CI.
 pub(super) async fn check() -> Result<Value> {
     flood(200, Duration::from_secs(5)).await
 }
 
-/// For ten minutes.
+/// A flood of ten minutes.
 pub(super) async fn check_long() -> Result<Value> {
     flood(1_000, Duration::from_secs(600)).await
 }
 
-/// Keeps `streams` calls open on each connection, and then sends acks, each for so long from the first answer on.
+/// Keeps `streams` calls open on each connection, and then floods acks. Each phase runs for `lasts` after its first
+/// response.
 async fn flood(streams: usize, lasts: Duration) -> Result<Value> {
     let mut cluster = Cluster::start(3).await?;
     let addresses = cluster.addresses();
-    let door = Endpoint::from_shared(format!("http://{}", addresses[0]))?;
-    // An instance that gets no turn among its own callers would be found unhealthy, and rightly so.
+    let endpoint = Endpoint::from_shared(format!("http://{}", addresses[0]))?;
+    // Give the instance its own threads. If its callers starved it, it would rightly be found unhealthy.
     let instances = Builder::new_multi_thread().enable_all().build().context("threads for the instance")?;
     let instance = instances.spawn(serve()).await??;
     weft(&["--server", &addresses[0], "service", "register", "weft.demo.v1.Greeter", "--address", &instance])?;
@@ -56,7 +57,7 @@ async fn flood(streams: usize, lasts: Duration) -> Result<Value> {
 
     let [answered, refused, acks] = [(); 3].map(|()| Arc::new(AtomicU64::new(0)));
     let clients = threads()?;
-    for channel in channels(&clients, &door) {
+    for channel in channels(&clients, &endpoint) {
         for _ in 0..streams {
             clients.spawn(insist(channel.clone(), answered.clone(), refused.clone()));
         }
@@ -64,7 +65,7 @@ async fn flood(streams: usize, lasts: Duration) -> Result<Value> {
     go_on(lasts, &answered).await;
     clients.shutdown_background();
     let clients = threads()?;
-    for (number, channel) in channels(&clients, &door).into_iter().enumerate() {
+    for (number, channel) in channels(&clients, &endpoint).into_iter().enumerate() {
         clients.spawn(ack_without_end(channel, format!("flood-{}", number % 4), acks.clone()));
     }
     go_on(lasts, &acks).await;
@@ -74,7 +75,7 @@ async fn flood(streams: usize, lasts: Duration) -> Result<Value> {
     cluster.check_alive()?;
     let published = load.finish().await?;
     let [answered, refused, acks] = [answered, refused, acks].map(|count| count.load(Ordering::Relaxed));
-    ensure!(given == 0, "{given} times a live node was held for silent or dead ({answered} calls answered)");
+    ensure!(given == 0, "{given} times a live node was suspected or declared dead ({answered} calls answered)");
     ensure!(answered > 0 && acks > 0, "{answered} calls and {acks} acks were answered");
     Ok(json!({
         "answered": answered,
@@ -85,24 +86,25 @@ async fn flood(streams: usize, lasts: Duration) -> Result<Value> {
     }))
 }
 
-/// Threads for a flood: of its own, so that the publisher beside it is not held up in this process, and behind all others, for a flood
-/// comes from machines of its own and takes no time of a node's processors but by what it sends.
+/// Creates a runtime for a flood. It is separate, so that it does not delay the background publisher. It has the lowest
+/// priority, because a real flood comes from other machines and does not compete for the node's CPUs.
 fn threads() -> Result<Runtime> {
     let behind = || {
-        // Linux has a priority for each thread. Who may not change it goes on with what it has.
+        // Linux has a priority per thread. If it cannot be changed, keep the current one.
         let _ = setpriority_process(None, 19);
     };
     Builder::new_multi_thread().enable_all().on_thread_start(behind).build().context("threads for the flood")
 }
 
-/// Connections that are made all at once, as they are used: one after the other each would wait for its turn behind all others.
-fn channels(clients: &Runtime, door: &Endpoint) -> Vec<Channel> {
+/// Creates lazy connections, so that they are opened concurrently. Opened sequentially, each would wait behind the
+/// traffic of the earlier ones.
+fn channels(clients: &Runtime, endpoint: &Endpoint) -> Vec<Channel> {
     let _within = clients.enter();
-    (0..CONNECTIONS).map(|_| door.connect_lazy()).collect()
+    (0..CONNECTIONS).map(|_| endpoint.connect_lazy()).collect()
 }
 
-/// Waits while a flood lasts. If nothing is answered in time, that is said in the end.
-async fn go_on(lasts: Duration, answered: &AtomicU64) {
+/// Waits for the flood's first response, and then for `lasts`. The caller reports it if no response came.
+async fn go_on/*=>wait_for_flood*/(lasts: Duration, answered: &AtomicU64) {
     let began = Instant::now();
     while answered.load(Ordering::Relaxed) == 0 && began.elapsed() < ANSWERED_MAX {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -110,8 +112,8 @@ async fn go_on(lasts: Duration, answered: &AtomicU64) {
     tokio::time::sleep(lasts).await;
 }
 
-/// Calls again and again, whatever the answer.
-async fn insist(channel: Channel, answered: Arc<AtomicU64>, refused: Arc<AtomicU64>) {
+/// Calls in a loop, regardless of the results.
+async fn insist/*=>call_forever*/(channel: Channel, answered: Arc<AtomicU64>, refused: Arc<AtomicU64>) {
     let mut greeter = GreeterClient::new(channel);
     loop {
         let count = match greeter.greet(GreetRequest { name: "flood".into() }).await {
@@ -122,7 +124,7 @@ async fn insist(channel: Channel, answered: Arc<AtomicU64>, refused: Arc<AtomicU
     }
 }
 
-/// Sends acks as fast as the node takes them, and reads what it answers.
+/// Sends acks as fast as the node accepts them, and counts the responses.
 async fn ack_without_end(channel: Channel, group: String, answered: Arc<AtomicU64>) {
     let mut events = EventsClient::new(channel);
     let open = SubscribeOpen { topic: TOPIC.into(), group, credit: 1, ..SubscribeOpen::default() };
@@ -141,7 +143,7 @@ async fn ack_without_end(channel: Channel, group: String, answered: Arc<AtomicU6
     }
 }
 
-/// How often a node has held another for silent or dead.
+/// Returns how often any node has suspected a peer or declared it dead.
 async fn verdicts(cluster: &Cluster) -> Result<u64> {
     let mut sum = 0;
     for index in 0..cluster.addresses().len() {
@@ -155,7 +157,7 @@ async fn verdicts(cluster: &Cluster) -> Result<u64> {
     Ok(sum)
 }
 
-/// Serves an instance on a free port of loopback until this process ends; returns where.
+/// Serves an instance on a free loopback port, and returns its address.
 async fn serve() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("bind")?;
     let address = listener.local_addr()?.to_string();

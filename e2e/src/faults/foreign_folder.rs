@@ -1,5 +1,5 @@
-//! A node whose data folder is of another cluster than its seeds: alone on it, it would be a cluster of its own and serve clients
-//! that mean the other. It is never ready, and ends with what is to be done.
+//! A node whose data directory belongs to another cluster than its seeds. If it ran, it would be a separate cluster and
+//! serve the wrong clients. It must never become ready, and must exit with the remedy.
 
 use std::fs;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::old_folder::copy_folder;
 
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 const STOP_MAX: Duration = Duration::from_secs(120);
-/// How long the node may take to find out.
+/// How long the node may take to detect the mismatch.
 const REFUSED_MAX: Duration = Duration::from_secs(120);
 const SEEDS_PAUSE: Duration = Duration::from_secs(1);
 
@@ -44,19 +44,19 @@ pub(super) async fn check() -> Result<Value> {
     });
     tokio::time::sleep(SEEDS_PAUSE).await;
     (0..2).try_for_each(|seed| cluster.signal(seed, Signal::CONT))?;
-    let code = cluster.ended(2, REFUSED_MAX).await.context("a folder of another cluster is refused")?;
-    ensure!(code == 1, "a node with a folder of another cluster ended with code {code}");
+    let code = cluster.ended(2, REFUSED_MAX).await.context("a data directory of another cluster is refused")?;
+    ensure!(code == 1, "a node with a data directory of another cluster ended with code {code}");
     ensure!(!probing.is_finished(), "it was ready for clients");
     probing.abort();
     let log = cluster.log(2)?;
-    let said =
+    let error =
         log.lines().rev().find(|line| line.contains("NODE_REFUSED")).with_context(|| format!("no reason in {log}"))?;
-    ensure!(said.contains("of another") && said.contains("empty one"), "it says what to do: {said}");
+    ensure!(error.contains("of another") && error.contains("empty one"), "it names no remedy: {error}");
 
     fs::remove_dir_all(&folder)?;
     fs::rename(&own, &folder)?;
     cluster.start_node(2)?;
-    cluster.wait_healthy(HEALTHY_MAX).await.context("with its own folder")?;
+    cluster.wait_healthy(HEALTHY_MAX).await.context("with its own data directory")?;
     Ok(json!({"refused": 1}))
 }
 

@@ -1,5 +1,5 @@
-//! An instance allows few calls on a connection: the node opens more of them, up to its limit. Then calls are refused with the
-//! limit's name, though they have no deadline, and go on once there is room.
+//! An instance allows few streams per connection, so the node opens more connections, up to its limit. Further calls
+//! are rejected with the limit's name even without a deadline, and succeed again once a stream is free.
 
 use std::time::Instant;
 
@@ -29,7 +29,7 @@ pub(super) async fn check() -> Result<Value> {
         ensure!(began.elapsed() < TIMEOUT, "only {} calls come to the instance at a time", held.len());
         let (response, send) = begin(&client, "Echo", 1).await?;
         let response = tokio::time::timeout(TIMEOUT, response).await.context("a call is not begun")??;
-        // On a slow machine a call is refused before its connection is up.
+        // On a slow machine a call can be rejected before its connection is established.
         if !response.headers().contains_key("grpc-status") {
             held.push((response, send));
         }
@@ -40,11 +40,11 @@ pub(super) async fn check() -> Result<Value> {
     ensure!(refusal.contains("calls.connections_max"), "one call more ends with {refusal}");
     let metrics = cluster.metrics(0).await?;
     let open = format!("weft_calls_connections_open {CONNECTIONS_MAX}");
-    ensure!(metrics.lines().any(|line| line == open), "the metrics do not say {open}");
+    ensure!(metrics.lines().any(|line| line == open), "the metrics lack {open}");
     let overloaded = metrics.lines().find_map(|line| line.strip_prefix("weft_calls_overloaded_total "));
     ensure!(overloaded.is_some_and(|count| count != "0"), "the refusal is not counted");
 
     drop(held.pop());
-    answered(&client).await.context("with room for one call")?;
+    answered(&client).await.context("with one free stream")?;
     Ok(json!({"connections": CONNECTIONS_MAX, "refusal": refusal}))
 }

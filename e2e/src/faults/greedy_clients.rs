@@ -1,5 +1,5 @@
-//! Clients that send without end and read nothing, and consumers that are slow: what waits for them waits within bounds, and
-//! others are served meanwhile.
+//! Clients that send without reading, and slow consumers. The node's buffers for them must stay bounded, and other
+//! clients must still be served.
 
 use std::time::{Duration, Instant};
 
@@ -24,28 +24,28 @@ use weft_sdk::{Ack, Client};
 use crate::bytes_codec::BytesCodec;
 
 const TOPIC: &str = "greedy";
-/// How long one node may take to own the topic.
+/// How long one node may take to lead all of the topic's shards.
 const OWNED_MAX: Duration = Duration::from_secs(180);
-/// How long a node that is flooded may take to answer.
+/// How long a flooded node may take to respond.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// How long each flood lasts.
 const LASTS: Duration = Duration::from_secs(3);
 const MIB: usize = 1 << 20;
-/// Events of 1 MiB: more than the consumers may hold of them together.
+/// The number of 1 MiB events. They exceed the buffers of all consumers together.
 const LARGE_EVENTS: usize = 64;
 const SLOW_CONSUMERS: usize = 10;
 const ACKS: usize = 1_000_000;
-/// Of two bytes each, as they are sent.
+/// The number of empty entries in a frame. Each takes two bytes on the wire.
 const EMPTY_ENTRIES: usize = 2_000_000;
 const EMPTY_EVENTS_AWAITED: usize = 50_000;
 
 pub(super) async fn check() -> Result<Value> {
     let alone = flooded(1).await.context("at the owner")?;
-    let apart = flooded(2).await.context("at a node that owns nothing of it")?;
+    let apart = flooded(2).await.context("at a node that leads none of the topic")?;
     Ok(json!({"at_the_owner": alone, "at_another_node": apart}))
 }
 
-/// All floods at the first of so many nodes; the last one owns the topic.
+/// Runs all floods against the first of `nodes` nodes. The last node leads the topic.
 async fn flooded(nodes: usize) -> Result<Value> {
     // A publish stream may hold `events.stream_bytes_max`, whose default would take most of the allowed growth.
     let variables = [("WEFT_SHARDS__TAIL_BYTES_MAX", "16MiB"), ("WEFT_EVENTS__STREAM_BYTES_MAX", "10MiB")];
@@ -57,7 +57,8 @@ async fn flooded(nodes: usize) -> Result<Value> {
     let pids = cluster.pids();
     let before = largest_mib(&pids, "VmRSS")?;
     let mut peaks = serde_json::Map::new();
-    // With the MiB that the node may have grown by since its start: its caches of large events are in the last one.
+    // Each flood with the MiB by which a node may have grown since the start. The last includes the caches of large
+    // events.
     let floods: [(&str, u64, Flood); 4] = [
         ("unread_acks", 40, |node| Box::pin(unread_acks(node))),
         ("empty_ranges", 40, |node| Box::pin(empty_ranges(node))),
@@ -83,19 +84,19 @@ async fn flooded(nodes: usize) -> Result<Value> {
 
 type Flood = fn(Channel) -> std::pin::Pin<Box<dyn Future<Output = Result<()>>>>;
 
-/// Hands the topic's shards to a node. One that it does not take at once is offered again.
-async fn own(client: &Client, name: &str) -> Result<()> {
+/// Transfers the topic's shards to a node, and retries transfers that fail.
+async fn own/*=>transfer_shards*/(client: &Client, name: &str) -> Result<()> {
     let began = Instant::now();
     loop {
-        let places = client.topics().describe(TOPIC).await?.partitions;
-        let others: Vec<u32> = places.iter().filter(|place| place.owner != name).map(|place| place.shard).collect();
+        let partitions = client.topics().describe(TOPIC).await?.partitions;
+        let others: Vec<u32> = partitions.iter().filter(|partition| partition.owner != name).map(|partition| partition.shard).collect();
         if others.is_empty() {
             return Ok(());
         }
         ensure!(began.elapsed() < OWNED_MAX, "{name} does not take {} shards", others.len());
         for shard in others {
             if let Err(error) = client.cluster().transfer(shard, name).await {
-                eprintln!("  shard {shard} is offered again: {error}");
+                eprintln!("  retrying the transfer of shard {shard}: {error}");
             }
         }
     }
@@ -112,7 +113,7 @@ fn ack(request_id: u64, ranges: Vec<OffsetRange>) -> SubscribeRequest {
     }
 }
 
-/// Acks of a partition that there is none of: each is answered, and no answer is read.
+/// Sends acks for a partition that does not exist, and reads none of the responses.
 async fn unread_acks(channel: Channel) -> Result<()> {
     let bad = |id| ack(id, vec![OffsetRange { partition: 999, ..OffsetRange::default() }]);
     let requests = stream::iter(std::iter::once(open("greedy", 1)).chain((1..=ACKS as u64).map(bad)));
@@ -143,7 +144,7 @@ async fn empty_ranges(channel: Channel) -> Result<()> {
     let mut answers = stream_large_frames(channel, "/weft.v1.Events/Subscribe", frames).await?;
     let mut answered = 0;
     while answered < 2 {
-        let response = timeout(ANSWER_MAX, answers.message()).await.context("it is answered")??;
+        let response = timeout(ANSWER_MAX, answers.message()).await.context("no response")??;
         let response = SubscribeResponse::decode(response.context("the stream stays open")?)?;
         if let Some(subscribe_response::Frame::Ack(_)) = response.frame {
             answered += 1;
@@ -163,13 +164,13 @@ async fn empty_events(channel: Channel) -> Result<()> {
     let mut answers = stream_large_frames(channel, "/weft.v1.Events/PublishStream", frames).await?;
     let mut answered = 0;
     while answered < EMPTY_EVENTS_AWAITED {
-        let response = timeout(ANSWER_MAX, answers.message()).await.context("it is answered")??;
+        let response = timeout(ANSWER_MAX, answers.message()).await.context("no response")??;
         answered += PublishStreamResponse::decode(response.context("the stream stays open")?)?.answers.len();
     }
     Ok(())
 }
 
-/// Consumers of a group each, with credit for everything, that read nothing.
+/// Slow consumers, each in its own group and with credit for all events.
 async fn slow_consumers(channel: Channel) -> Result<()> {
     let mut client = EventsClient::new(channel);
     for _ in 0..LARGE_EVENTS {

@@ -1,5 +1,5 @@
-//! P8: an instance behind something that forgets its connections without a word (a balancer, a firewall) and takes new ones:
-//! calls find the new way by themselves.
+//! P8: a load balancer or firewall in front of an instance silently drops its connections, but accepts new ones. Calls
+//! must recover without intervention.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use weft_e2e::cluster::Cluster;
 
 use super::http2::{connect, echo, instance, register};
 
-/// How long calls may go to a connection that is dead.
+/// How long calls may keep using a dead connection.
 const FOUND_MAX: Duration = Duration::from_secs(60);
 const CALL_MAX: Duration = Duration::from_secs(2);
 
@@ -31,8 +31,7 @@ pub(super) async fn check() -> Result<Value> {
     Ok(json!({"found_ms": u64::try_from(began.elapsed().as_millis())?}))
 }
 
-/// Passes connections on to `to`. Each time `forgotten` changes it drops nothing of those that it has, and passes nothing
-/// on of them any more.
+/// Forwards connections to `to`. Whenever `forgotten` changes, the existing connections stop forwarding but stay open.
 async fn relay(to: String, forgotten: watch::Receiver<u32>) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();

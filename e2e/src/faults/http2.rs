@@ -1,4 +1,4 @@
-//! A gRPC client and an instance that are plain HTTP/2: they do what well-behaved libraries do not.
+//! A gRPC client and an instance on plain HTTP/2, which can misbehave in ways that libraries do not.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use weft_sdk::{Client, Registration};
 
 /// The service of the instance.
 pub(crate) const SERVICE: &str = "faults.Rude";
-/// No call takes longer that is none of those that are held up.
+/// The timeout of a call that is not deliberately blocked.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-/// The header in which an instance says at which address it listens.
+/// The response header with the instance's address.
 pub(super) const INSTANCE: &str = "x-instance";
-/// The largest part of an answer that is written at once.
+/// The size of each write of an endless response.
 const PART_BYTES: usize = 16 << 10;
 
-/// An instance on a port of its own; returns its address. What it does depends on the method: `Echo`, `Pour` answers without
-/// end, `Deaf` reads nothing and says nothing.
+/// Starts an instance on a free port, and returns its address. Its methods are `Echo`, `Pour`, which responds
+/// endlessly, and `Deaf`, which neither reads nor responds.
 pub(crate) async fn instance(builder: Builder) -> Result<String> {
     instance_at(builder, "127.0.0.1:0").await
 }
 
-/// The same at an address.
+/// Like [`instance`], at a given address.
 pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<String> {
     let listener = TcpListener::bind(address).await.with_context(|| format!("listen at {address}"))?;
     let address = listener.local_addr()?.to_string();
@@ -36,7 +36,8 @@ pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<Strin
             let builder = builder.clone();
             let at = at.clone();
             tokio::spawn(async move {
-                // As gRPC's libraries have it: else each part of a call waits for the acknowledgement of the one before.
+                // Disable Nagle's algorithm as gRPC libraries do. Otherwise each write waits for the previous one's
+                // ACK.
                 let _ = stream.set_nodelay(true);
                 let Ok(mut connection) = builder.handshake::<_, Bytes>(stream).await else { return };
                 while let Some(Ok((request, respond))) = connection.accept().await {
@@ -48,7 +49,7 @@ pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<Strin
     Ok(address)
 }
 
-/// Registers an instance for as long as the registration lives, and waits until calls through all of `nodes` come to it.
+/// Registers an instance until the result is dropped, and waits until calls through all of `nodes` reach it.
 pub(crate) async fn register(nodes: &[String], address: &str) -> Result<Registration> {
     register_as(SERVICE, nodes, address).await
 }
@@ -63,21 +64,21 @@ pub(super) async fn register_as(service: &str, nodes: &[String], address: &str) 
     Ok(registration)
 }
 
-/// Calls until a call is answered.
-pub(super) async fn answered(client: &SendRequest<Bytes>) -> Result<()> {
+/// Retries a call until it succeeds.
+pub(super) async fn answered/*=>call_until_success*/(client: &SendRequest<Bytes>) -> Result<()> {
     answered_by(SERVICE, client).await
 }
 
-async fn answered_by(service: &str, client: &SendRequest<Bytes>) -> Result<()> {
+async fn answered_by/*=>call_service_until_success*/(service: &str, client: &SendRequest<Bytes>) -> Result<()> {
     let answered = async {
         while echo_of(service, client, 1).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, answered).await.context("no call is answered")
+    tokio::time::timeout(TIMEOUT, answered).await.context("no call succeeds")
 }
 
-async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, at: HeaderValue) {
+async fn answer/*=>handle_call*/(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, at: HeaderValue) {
     let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
     let mut body = request.into_body();
     let mut head = Response::new(());
@@ -105,12 +106,12 @@ async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, 
 
 const STATUS: http::HeaderName = http::HeaderName::from_static("grpc-status");
 
-/// Sends with flow control; `None`: the other end is gone.
+/// Sends data with flow control. Returns `None` if the peer has gone.
 async fn put(send: &mut SendStream<Bytes>, mut data: Bytes) -> Option<()> {
     while !data.is_empty() {
         send.reserve_capacity(data.len());
-        let room = std::future::poll_fn(|context| send.poll_capacity(context)).await?.ok()?;
-        send.send_data(data.split_to(room.min(data.len())), false).ok()?;
+        let capacity = std::future::poll_fn(|context| send.poll_capacity(context)).await?.ok()?;
+        send.send_data(data.split_to(capacity.min(data.len())), false).ok()?;
     }
     Some(())
 }
@@ -124,7 +125,7 @@ pub(super) async fn connect(node: &str) -> Result<SendRequest<Bytes>> {
     Ok(client)
 }
 
-/// Begins a call with `bytes` of a request, which does not end.
+/// Begins a call and sends `bytes` of its request, without ending the request stream.
 pub(super) async fn begin(
     client: &SendRequest<Bytes>,
     method: &str,
@@ -144,7 +145,7 @@ async fn start(
     Ok((response, send))
 }
 
-/// The head of a call.
+/// Builds the request headers of a call.
 pub(super) fn request(method: &str) -> Request<()> {
     request_to(SERVICE, method)
 }
@@ -154,7 +155,7 @@ fn request_to(service: &str, method: &str) -> Request<()> {
     request.header("content-type", "application/grpc").header("te", "trailers").body(()).expect("a good request")
 }
 
-/// A call whose request and answer have so many bytes.
+/// Makes a call whose request and response have `bytes` bytes.
 pub(super) async fn echo(client: &SendRequest<Bytes>, bytes: usize) -> Result<()> {
     echo_of(SERVICE, client, bytes).await
 }
@@ -168,7 +169,7 @@ pub(super) async fn echo_of(service: &str, client: &SendRequest<Bytes>, bytes: u
     Ok(())
 }
 
-/// Reads an answer: its bytes, and its status with its message.
+/// Reads a response. Returns its length, and its status followed by the status message.
 pub(super) async fn read(response: ResponseFuture) -> Result<(usize, String)> {
     let reading = async {
         let (head, mut body) = response.await?.into_parts();
@@ -182,5 +183,5 @@ pub(super) async fn read(response: ResponseFuture) -> Result<(usize, String)> {
         let text = |name: &str| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
         anyhow::Ok((bytes, format!("{}{}", text("grpc-status"), text("grpc-message"))))
     };
-    tokio::time::timeout(TIMEOUT, reading).await.context("no answer")?
+    tokio::time::timeout(TIMEOUT, reading).await.context("no response")?
 }

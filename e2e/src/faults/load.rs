@@ -1,4 +1,4 @@
-//! A publisher that goes on whatever happens, and the check that nothing of what it was promised is missing.
+//! A background publisher that retries through any fault, and the check that every acknowledged event is stored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,31 +8,31 @@ use anyhow::{Context, Result, ensure};
 use tokio::task::JoinHandle;
 use weft_sdk::{Client, StartAt};
 
-/// Between two events.
-const EVERY: Duration = Duration::from_millis(2);
+/// The interval between events.
+const EVERY/*=>PUBLISH_INTERVAL*/: Duration = Duration::from_millis(2);
 /// How long the events may take to be read.
 const READ_MAX: Duration = Duration::from_secs(300);
-/// How long a receipt may take: a shard has no owner for as long as two of three nodes are away.
+/// How long a receipt may take. A shard has no leader while two of three nodes are down.
 const RECEIPT_MAX: Duration = Duration::from_secs(900);
 
-/// Events that are being published to one topic.
+/// A publisher that is running on one topic.
 pub(crate) struct Load {
     client: Client,
     topic: &'static str,
-    going: Arc<AtomicBool>,
+    going/*=>running*/: Arc<AtomicBool>,
     task: JoinHandle<Result<Published>>,
 }
 
-/// What a load has come to.
+/// The result of a load.
 pub(crate) struct Published {
-    /// Receipts.
+    /// The number of receipts.
     pub(crate) events: u64,
-    /// The longest time between two of them.
+    /// The longest time between two receipts.
     pub(crate) longest_gap: Duration,
 }
 
 impl Load {
-    /// Makes the topic and starts.
+    /// Creates the topic and starts publishing.
     pub(crate) async fn start(nodes: Vec<String>, topic: &'static str, partitions: u32) -> Result<Load> {
         let client = Client::connect(nodes).await.context("connect")?;
         client.topics().create(topic, partitions).await.context("create the topic")?;
@@ -41,7 +41,7 @@ impl Load {
         Ok(Load { client, topic, going, task })
     }
 
-    /// Ends it and reads all back: every event with a receipt is there, once.
+    /// Stops publishing, and checks that every event with a receipt is stored exactly once.
     pub(crate) async fn finish(self) -> Result<Published> {
         self.going.store(false, Ordering::Relaxed);
         let published = self.task.await??;

@@ -1,14 +1,14 @@
-//! Odd faults, each on a cluster of real processes of its own: what must stay true, what must go on, what must be said.
+//! Unusual faults, each on its own cluster of real processes.
 //!
-//! One check per file: `check` returns figures for the report's JSON line, or says what went wrong. A new check is a
-//! file, a `mod` line and a row of `BESIDE` or `ALONE`.
+//! Each file has one check, whose `check` function returns measurements for the report or an error. To add one, add a
+//! file, a `mod` line and a row in `CONCURRENT` or `EXCLUSIVE`.
 
 mod contradiction;
-mod damaged_folder;
+mod damaged_folder/*=>corrupt_data_dir*/;
 mod descriptors;
 mod expired_certificate;
 mod flood;
-mod foreign_folder;
+mod foreign_folder/*=>foreign_data_dir*/;
 mod full_connections;
 mod greedy_clients;
 mod half_open;
@@ -17,7 +17,7 @@ mod kubernetes_api;
 mod kubernetes_services;
 pub(crate) mod load;
 mod neighbours;
-mod old_folder;
+mod old_folder/*=>old_data_dir*/;
 mod recover;
 mod reload;
 mod several_addresses;
@@ -43,8 +43,8 @@ use crate::report::Report;
 type Checking = Pin<Box<dyn Future<Output = Result<Value>>>>;
 type Check = (&'static str, fn() -> Checking);
 
-/// Checks that mostly wait, and measure neither short times nor processors: they run beside each other, the longest first.
-const BESIDE: &[Check] = &[
+/// Checks that mostly wait, and measure neither latency nor CPU time. They run concurrently, the longest first.
+const BESIDE/*=>CONCURRENT*/: &[Check] = &[
     ("damaged-folder", || Box::pin(damaged_folder::check())),
     ("recover", || Box::pin(recover::check())),
     ("silent-observers", || Box::pin(silent_observers::check())),
@@ -64,18 +64,18 @@ const BESIDE: &[Check] = &[
     ("supervisor", || Box::pin(supervisor::check())),
     ("reload", || Box::pin(reload::check())),
 ];
-/// How many of them run at a time.
-const BESIDE_MAX: usize = 2;
+/// The number of concurrent checks that run at a time.
+const BESIDE_MAX/*=>CONCURRENT_MAX*/: usize = 2;
 
-/// Checks that measure how long something takes, or need all that the machine has: they run after those, one after another.
-const ALONE: &[Check] = &[
+/// Checks that measure time or need the whole machine. They run sequentially, after the concurrent ones.
+const ALONE/*=>EXCLUSIVE*/: &[Check] = &[
     ("descriptors", || Box::pin(descriptors::check())),
     ("neighbours", || Box::pin(neighbours::check())),
     ("flood", || Box::pin(flood::check())),
     ("why", || Box::pin(why::check())),
 ];
 
-/// Checks that run only by name, alone: too long for every day.
+/// Checks that are too long for routine runs. They run only when named, and sequentially.
 const LONG: &[Check] = &[
     ("damaged-folder-all", || Box::pin(damaged_folder::check_all())),
     ("flood-long", || Box::pin(flood::check_long())),
@@ -113,7 +113,7 @@ enum Group {
     Exclusive,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Runs only these checks.
@@ -128,7 +128,7 @@ fn named() -> clap::builder::PossibleValuesParser {
     [BESIDE, ALONE, LONG].concat().into_iter().map(|(name, _)| name).collect::<Vec<_>>().into()
 }
 
-/// Runs the checks; one that fails does not hold up the rest.
+/// Runs the selected checks, and continues after a failure.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = Report::new("faults");
     let named = |(name, _): &&Check| args.only.iter().any(|only| only == name);
@@ -150,8 +150,8 @@ pub(crate) async fn run(args: Args) -> Report {
     report
 }
 
-/// Runs a check to its end, on a thread of its own: it also waits for commands and files, which holds up whatever is on its thread.
-async fn end(&(name, check): &'static Check) -> (&'static str, Result<Value>) {
+/// Runs a check on its own thread, because checks block on commands and files.
+async fn end/*=>run_check*/(&(name, check): &'static Check) -> (&'static str, Result<Value>) {
     let began = Instant::now();
     let runtime = Handle::current();
     let outcome = tokio::task::spawn_blocking(move || runtime.block_on(check())).await;

@@ -16,7 +16,7 @@ use super::load::Load;
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 /// How long a node may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(120);
-/// How long a node with an old folder may take to find out.
+/// How long a node on an old copy may take to detect that.
 const REFUSED_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn check() -> Result<Value> {
@@ -27,7 +27,7 @@ pub(super) async fn check() -> Result<Value> {
     copy_folder(&folder, &copy)?;
     cluster.start_node(2)?;
     cluster.wait_healthy(HEALTHY_MAX).await?;
-    // Only n2 and n3 have what is published now: n1 takes it over later.
+    // Publish events that the old copy lacks.
     let load = Load::start(cluster.addresses(), "old-folder", 8).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.terminate(2, STOP_MAX).await?;
@@ -66,15 +66,15 @@ async fn is_rejected(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Copies a folder with all that is in it.
-pub(super) fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+/// Copies a directory recursively.
+pub(super) fn copy_folder/*=>copy_directory*/(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from).with_context(|| format!("read {}", from.display()))? {
         let entry = entry?;
         let target = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
             true => copy_folder(&entry.path(), &target)?,
-            // Of a node that runs, files come and go.
+            // A running node may delete a file during the copy.
             false => match fs::copy(entry.path(), target) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
                 _ => {}

@@ -1,5 +1,5 @@
-//! A majority of the data folders is lost for good. `weft recover` lets the cluster go on with what is left: all of it, where a
-//! node that had everything is left; else what there is, with every loss told before.
+//! A majority of the data directories is lost permanently, and `weft recover` restarts the cluster from the rest.
+//! Nothing is lost if a surviving node had everything. Otherwise every loss is reported beforehand.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ const TOPIC: &str = "recovered";
 const EVENTS: u32 = 500;
 
 pub(super) async fn check() -> Result<Value> {
-    let one = one_of_three().await.context("one of three folders is left")?;
-    let two = two_of_five().await.context("two of five folders are left")?;
+    let one = one_of_three().await.context("one of three data directories is left")?;
+    let two = two_of_five().await.context("two of five data directories are left")?;
     Ok(json!({"one_of_three": one, "two_of_five": two}))
 }
 
@@ -25,11 +25,11 @@ async fn one_of_three() -> Result<Value> {
     let mut cluster = Cluster::start(3).await?;
     let client = Client::connect(cluster.addresses()).await?;
     publish(&client, 0).await?;
-    // All three have all of it.
+    // Wait until all three nodes have all events.
     cluster.wait_healthy(HEALTHY_MAX).await?;
     let folder = |cluster: &Cluster, index| cluster.folder(index).display().to_string();
     let left = folder(&cluster, 0);
-    let runs = weft(&["recover", "--dir", &left]).err().context("the folder of a node that runs is taken")?;
+    let runs = weft(&["recover", "--dir", &left]).err().context("the data directory of a running node is accepted")?;
     ensure!(runs.to_string().contains("is in use by a running node"), "{runs:#}");
     (0..3).try_for_each(|index| cluster.kill(index))?;
     let old = cluster.folder(1).with_extension("old");
@@ -37,14 +37,14 @@ async fn one_of_three() -> Result<Value> {
     (1..3).try_for_each(|index| fs::remove_dir_all(cluster.folder(index)))?;
 
     let before = listed(&left)?;
-    let said = weft(&["recover", "--dir", &left])?;
+    let output = weft(&["recover", "--dir", &left])?;
     for part in ["n1", "n2, n3", "may lose", "64 shards without quorum", "nothing was changed"] {
-        ensure!(said.contains(part), "{part:?} is not said: {said}");
+        ensure!(output.contains(part), "{part:?} is not printed: {output}");
     }
-    ensure!(listed(&left)? == before, "a look has changed the folder");
+    ensure!(listed(&left)? == before, "a dry run changed the data directory");
     let began = Instant::now();
     let done = weft(&["recover", "--dir", &left, "--yes"])?;
-    ensure!(done.contains("before-recovery"), "it does not say where the former state is: {done}");
+    ensure!(done.contains("before-recovery"), "the location of the former state is not printed: {done}");
     cluster.start_node(0)?;
     cluster.wait_healthy(HEALTHY_MAX).await.context("one node alone")?;
     let alone = began.elapsed();
@@ -52,12 +52,12 @@ async fn one_of_three() -> Result<Value> {
     ensure!(read(&client).await? == EVENTS as usize, "the node that is left had all events");
     publish(&client, EVENTS).await?;
 
-    // A node that was given up must not come back with what it had.
+    // A node that recovery excluded must not rejoin with its old data.
     copy_folder(&old, &cluster.folder(1))?;
     cluster.start_node(1)?;
     let refused = Instant::now();
     while !cluster.log(1)?.contains("belongs to cluster") {
-        ensure!(refused.elapsed() < HEALTHY_MAX, "a node that was given up is not told that it is");
+        ensure!(refused.elapsed() < HEALTHY_MAX, "an excluded node is not rejected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.kill(1)?;
@@ -66,7 +66,7 @@ async fn one_of_three() -> Result<Value> {
     cluster.wait_healthy(HEALTHY_MAX).await.context("with two new nodes")?;
     cluster.kill(0)?;
     let client = Client::connect(cluster.addresses()[1..].to_vec()).await?;
-    ensure!(read(&client).await? == 2 * EVENTS as usize, "the new nodes have not all that the first one has");
+    ensure!(read(&client).await? == 2 * EVENTS as usize, "the new nodes lack events of the first one");
     Ok(json!({"alone_s": alone.as_secs_f64()}))
 }
 
@@ -83,17 +83,17 @@ async fn two_of_five() -> Result<Value> {
         weft(&["recover", "--dir", folder, "--survey", file])?;
     }
     let other =
-        weft(&["recover", "--dir", &folders[0], "--with", &files[1]]).err().context("the node itself is left out")?;
+        weft(&["recover", "--dir", &folders[0], "--with", &files[1]]).err().context("recovery ran without the node's own survey")?;
     ensure!(other.to_string().contains("none of the surveys is from this data directory"), "{other:#}");
-    let mut told = Vec::new();
+    let mut reports = Vec::new();
     for folder in &folders {
-        let said = weft(&["--json", "recover", "--dir", folder, "--with", &files[0], "--with", &files[1], "--yes"])?;
-        told.push(serde_json::from_str::<Value>(said.lines().next().context("a report")?)?);
+        let output = weft(&["--json", "recover", "--dir", folder, "--with", &files[0], "--with", &files[1], "--yes"])?;
+        reports.push(serde_json::from_str::<Value>(output.lines().next().context("a report")?)?);
     }
-    ensure!(told[0]["new_cluster"] == told[1]["new_cluster"], "the two make different clusters: {told:?}");
-    let report = told.iter().find(|report| report["shards_lost"].is_array()).context("who has the registry tells")?;
+    ensure!(reports[0]["new_cluster"] == reports[1]["new_cluster"], "the two make different clusters: {reports:?}");
+    let report = reports.iter().find(|report| report["shards_lost"].is_array()).context("no node reports the lost shards")?;
     let lost = report["shards_lost"].as_array().map_or(0, Vec::len);
-    let count = |what: &str| report[what].as_u64().unwrap_or(0) as usize;
+    let count = |field: &str| report[field].as_u64().unwrap_or(0) as usize;
     ensure!(count("shards_whole") + count("shards_alone") + lost == 64, "{report}");
     (0..5).try_for_each(|index| cluster.start_node(index))?;
     cluster.wait_healthy(HEALTHY_MAX).await.context("two nodes and three new ones")?;
@@ -103,11 +103,11 @@ async fn two_of_five() -> Result<Value> {
     ensure!(left < EVENTS as usize || partitions == 0, "{partitions} partitions are lost, and no event is");
     ensure!(left > 0, "nothing is left of {EVENTS} events");
     publish(&client, EVENTS).await?;
-    ensure!(read(&client).await? == left + EVENTS as usize, "what is published now is there");
+    ensure!(read(&client).await? == left + EVENTS as usize, "events published after the recovery are missing");
     Ok(json!({"shards_lost": lost, "shards_alone": count("shards_alone"), "events_left": left}))
 }
 
-/// Names and sizes of all files, those of the copy that is worked on left out.
+/// Returns the names and sizes of a directory's entries.
 fn listed(folder: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -127,11 +127,11 @@ async fn publish(client: &Client, from: u32) -> Result<()> {
         producer.push(weft_sdk::event(number.to_string(), number.to_string())).await.context("publish")?;
     }
     let published = producer.close().await?;
-    ensure!(published.events == u64::from(EVENTS), "{} of {EVENTS} events were taken", published.events);
+    ensure!(published.events == u64::from(EVENTS), "{} of {EVENTS} events were accepted", published.events);
     Ok(())
 }
 
-/// How many different events there are; none may be there twice.
+/// Returns the number of events, and fails on a duplicate.
 async fn read(client: &Client) -> Result<usize> {
     let mut reader = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await?;
     let mut seen = std::collections::BTreeSet::new();

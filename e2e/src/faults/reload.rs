@@ -1,4 +1,5 @@
-//! SIGHUP has a node read its configuration again: what may change live does, the rest is named, and a fault changes nothing.
+//! SIGHUP makes a node reload its configuration. It applies the reloadable settings and logs the others. An invalid
+//! file changes nothing.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -9,14 +10,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_e2e::cluster::Cluster;
 
-/// How long the log may take to say it.
-const SAID_MAX: Duration = Duration::from_secs(60);
+/// How long a log line may take to appear.
+const SAID_MAX/*=>LOG_TIMEOUT*/: Duration = Duration::from_secs(60);
 
 pub(super) async fn check() -> Result<Value> {
     let folder = TempDir::with_prefix("weft-e2e-reload-")?;
     let file = folder.path().join("weft.toml");
     fs::write(&file, "[log]\nfilter = \"warn\"\n")?;
-    let path = file.to_str().context("a folder with a plain name")?;
+    let path = file.to_str().context("the path is not UTF-8")?;
     let cluster = Cluster::start_with(1, &[("WEFT_CONFIG", path)]).await?;
     ensure!(!cluster.log(0)?.contains("INFO"), "log.filter of the file is not in force");
 
@@ -32,10 +33,10 @@ pub(super) async fn check() -> Result<Value> {
     Ok(json!({"reloads": 2}))
 }
 
-async fn says(cluster: &Cluster, what: &str) -> Result<()> {
+async fn says/*=>wait_for_log*/(cluster: &Cluster, text: &str) -> Result<()> {
     let began = Instant::now();
-    while !cluster.log(0)?.contains(what) {
-        ensure!(began.elapsed() < SAID_MAX, "the log does not say {what:?} after a SIGHUP");
+    while !cluster.log(0)?.contains(text) {
+        ensure!(began.elapsed() < SAID_MAX, "the log lacks {text:?} after a SIGHUP");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! An instance is registered by a name with several addresses: calls come to the one that answers, and follow the name when it
-//! leads elsewhere. The node has an `/etc/hosts` of its own for that.
+//! An instance is registered by a name with several addresses. Calls reach the address that responds, and follow the
+//! name when it changes. The node gets its own `/etc/hosts` for this.
 
 use std::fs;
 use std::process::Command;
@@ -14,21 +14,21 @@ use super::Unsupported;
 use super::http2::{INSTANCE, TIMEOUT, begin, connect, instance_at, register};
 
 const NAME: &str = "several.test";
-/// Nobody listens at the first, which resolvers keep first: it is nearest to 127.0.0.1.
+/// Nothing listens at the first address. Resolvers sort it first, because it is nearest to 127.0.0.1.
 const ADDRESSES: [&str; 3] = ["127.0.0.2", "127.0.0.9", "127.0.0.10"];
 
 pub(super) async fn check() -> Result<Value> {
-    let [nobody, first, second] = ADDRESSES;
+    let [closed, first, second] = ADDRESSES;
     let folder = TempDir::with_prefix("weft-e2e-hosts-")?;
     let hosts = folder.path().join("hosts");
-    let leads_to = |address: &str| fs::write(&hosts, format!("{nobody} {NAME}\n{address} {NAME}\n"));
+    let leads_to = |address: &str| fs::write(&hosts, format!("{closed} {NAME}\n{address} {NAME}\n"));
     leads_to(first)?;
     let bind = format!("mount --bind '{}' /etc/hosts && exec \"$0\" \"$@\"", hosts.display());
     let wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", &bind];
     let tried = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output();
     let is_supported = tried.is_ok_and(|tried| tried.status.success());
     ensure!(is_supported, Unsupported("`unshare` cannot give a process its own /etc/hosts on this machine"));
-    // Without the second, glibc takes one line of the file for a name.
+    // Without `RESOLV_MULTI`, glibc uses only the first matching line of the file.
     let settings = [("WEFT_CALLS__RESOLVE_INTERVAL", "200ms"), ("RESOLV_MULTI", "on")];
     let cluster = Cluster::start_wrapped(1, &[settings, SMALL_FOLDERS].concat(), &wrapper).await?;
     let nodes = cluster.addresses();

@@ -1,5 +1,5 @@
-//! Observers that read nothing: what waits for them waits within bounds, others are served meanwhile, and one that reads on has
-//! missed nothing.
+//! Observers that read nothing. The node's buffers for them must stay bounded, other clients must still be served, and
+//! an observer that resumes reading must miss nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,26 +20,27 @@ use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event, StartAt};
 
 const TOPIC: &str = "unread";
-/// On as many shards, or nearly so: each of them sends ahead.
+/// The partitions are on about as many shards, each of which prefetches events.
 const PARTITIONS: u32 = 16;
-/// With more than 128, the part of each in what a node sends ahead for all of them is less than one alone begins with.
+/// With more than 128 observers, each one's share of the node's prefetch budget is less than a single observer's
+/// initial window.
 const OBSERVERS: usize = 150;
-/// For a longer run: fewer than a node serves that may open 1,024 files.
+/// For the long run: fewer than a node with 1,024 file descriptors can serve.
 const MANY_OBSERVERS: usize = 350;
-/// More for each observer than the system's buffers take.
+/// Enough data per observer to overflow the kernel's socket buffers.
 const EVENTS: usize = 2_048;
-/// Events that are published together, and how many times that at once.
+/// The number of events per publish, and of concurrent publishes.
 const TOGETHER: usize = 16;
 const AT_ONCE: usize = 8;
 const EVENT_BYTES: usize = 8 << 10;
-/// How long nothing is read, when all observers are there.
+/// How long nothing is read after all observers have connected.
 const LASTS: Duration = Duration::from_secs(3);
-/// On a slow machine it takes a while until they are, and none may be cut off by then.
+/// On a slow machine, connecting all observers takes long, and none may time out meanwhile.
 const SETTINGS: [(&str, &str); 1] = [("WEFT_API__WRITE_TIMEOUT", "30m")];
-/// By how much the node may grow: its caches, and for each observer what waits and the answer that is written.
+/// The node's allowed growth: its caches, and per observer its queued events and the response being written.
 const CACHES_MIB_MAX: u64 = 200;
 const OBSERVER_MIB_MAX: u64 = 2;
-/// How long an event may take to an observer that reads, and all events to one that reads on.
+/// How long one event may take to reach an active observer, and all events to reach a resumed one.
 const SERVED_MAX: Duration = Duration::from_secs(60);
 const READ_MAX: Duration = Duration::from_secs(300);
 
@@ -47,7 +48,7 @@ pub(super) async fn check() -> Result<Value> {
     unread_by(OBSERVERS).await
 }
 
-/// As many as there may be.
+/// Runs the check with close to the maximum number of observers.
 pub(super) async fn check_many() -> Result<Value> {
     unread_by(MANY_OBSERVERS).await
 }
@@ -73,7 +74,7 @@ async fn unread_by(observers: usize) -> Result<Value> {
     let seen = timeout(SERVED_MAX, reads.next()).await.context("an observer that reads gets nothing")??;
     ensure!(seen.is_some(), "the topic has no end");
     let (_connection, body) = silent.pop().context("an observer")?;
-    timeout(READ_MAX, read(body)).await.context("an observer that reads on does not come to the end")??;
+    timeout(READ_MAX, read(body)).await.context("an observer that resumes does not reach the end")??;
 
     let after = largest_mib(&pids, "VmRSS")?;
     let peak = largest_mib(&pids, "VmHWM")?;
@@ -92,18 +93,18 @@ async fn publish(client: &Client, numbers: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// Asks for all events, and reads none.
+/// Requests all events, and reads none.
 async fn observe(node: &str) -> Result<(SendRequest<Empty<Bytes>>, Incoming)> {
     let (mut sender, connection) = handshake(TokioIo::new(TcpStream::connect(node).await?)).await?;
     tokio::spawn(connection);
     let request = Request::get(format!("/v1/topics/{TOPIC}/events?from=earliest"));
     let request = request.header(HOST, "localhost").header(ACCEPT, "text/event-stream").body(Empty::new())?;
     let answer = sender.send_request(request).await?;
-    ensure!(answer.status().is_success(), "the answer is {}", answer.status());
+    ensure!(answer.status().is_success(), "the status is {}", answer.status());
     Ok((sender, answer.into_body()))
 }
 
-/// Reads until all events have come, each once.
+/// Reads until all events have arrived, and fails on a duplicate.
 async fn read(mut body: Incoming) -> Result<()> {
     let mut seen = BTreeSet::new();
     let mut line = Vec::new();

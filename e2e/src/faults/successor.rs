@@ -1,5 +1,5 @@
-//! A node dies, or stands still, right after others have begun to hand it what they lead: that must cost no more than its
-//! death alone. Who hands over goes on leading what is not taken.
+//! A node is killed or paused just after leadership transfers to it have begun. That must cost no more than its failure
+//! alone, and the old leaders keep the shards that it did not take over.
 
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,12 @@ use weft_sdk::Client;
 use super::load::Load;
 
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
-/// How long the successor may take until it has taken something over.
+/// How long the successor may take to lead its first shard.
 const HANDED_MAX: Duration = Duration::from_secs(60);
-/// How long it may take until all that the successor led, or was offered, has an owner among the others.
+/// How long the other nodes may take to lead every shard that the successor led or was offered.
 const OWNED_MAX: Duration = Duration::from_secs(60);
-/// The longest that any partition may be without a receipt: what the successor has taken over waits for the verdict that it is
-/// dead. Raft's own election comes later.
+/// The longest that any partition may be without a receipt. Shards that the successor took over wait until it is
+/// declared dead. Raft's own election timeout is longer.
 const GAP_MAX: Duration = Duration::from_secs(25);
 const SETTINGS: [(&str, &str); 1] = [("WEFT_RAFT__SHARD_ELECTION", "30s")];
 
@@ -28,7 +28,7 @@ pub(super) async fn check() -> Result<Value> {
     let nodes = cluster.addresses();
     let mut figures = serde_json::Map::new();
     for (topic, fate) in [("successor-killed", Signal::KILL), ("successor-paused", Signal::STOP)] {
-        // Through the others, so that only the shards are concerned.
+        // Connect to the other nodes, so that the fault affects only the shards.
         let client = Client::connect([&nodes[0], &nodes[2]]).await.context("connect")?;
         let load = Load::start(vec![nodes[0].clone(), nodes[2].clone()], topic, 64).await?;
         let shards = client.cluster().shards().await.context("list the shards")?;
@@ -37,12 +37,12 @@ pub(super) async fn check() -> Result<Value> {
         let mut handed = JoinSet::new();
         let mut taken = 0;
         let began = Instant::now();
-        // With the first that it has taken over, all others are under way.
+        // Once the first transfer has succeeded, all others are in flight.
         while taken == 0 {
             match handed.join_next().await {
-                // They are offered, and again if it was too busy for all of them.
+                // Start the transfers, and start them again if all have failed.
                 None => {
-                    ensure!(began.elapsed() < HANDED_MAX, "nothing was handed over");
+                    ensure!(began.elapsed() < HANDED_MAX, "no transfer succeeded");
                     for shard in others.iter().copied() {
                         let client = client.clone();
                         let successor = names[1].clone();
@@ -58,7 +58,7 @@ pub(super) async fn check() -> Result<Value> {
             taken += u32::from(outcome?.is_ok());
         }
         while client.cluster().shards().await?.iter().any(|row| row.owner.is_empty() || row.owner == names[1]) {
-            ensure!(gone.elapsed() < OWNED_MAX, "{topic}: not all that the successor led has a new owner");
+            ensure!(gone.elapsed() < OWNED_MAX, "{topic}: some of the successor's shards have no new leader");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if fate == Signal::STOP {

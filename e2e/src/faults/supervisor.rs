@@ -1,4 +1,4 @@
-//! What systemd hears of a node (sd_notify): that it is ready, lives, reloads and stops.
+//! A node's `sd_notify` messages to systemd: ready, watchdog, reloading and stopping.
 
 use std::time::Duration;
 
@@ -10,39 +10,39 @@ use tokio::net::UnixDatagram;
 use tokio::sync::mpsc;
 use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
 
-/// How long the node may take to say something.
-const SAID_MAX: Duration = Duration::from_secs(60);
+/// How long a notification may take.
+const SAID_MAX/*=>NOTIFY_TIMEOUT*/: Duration = Duration::from_secs(60);
 
 pub(super) async fn check() -> Result<Value> {
     let folder = TempDir::with_prefix("weft-e2e-notify-")?;
     let path = folder.path().join("socket");
     let socket = UnixDatagram::bind(&path).context("listen as systemd does")?;
-    let (tell, mut heard) = mpsc::unbounded_channel();
-    // Read all the time: a socket holds few messages, and then their sender waits.
+    let (sender, mut notifications) = mpsc::unbounded_channel();
+    // Read continuously, because the socket buffers few messages and then blocks the sender.
     tokio::spawn(async move {
         let mut message = [0; 4096];
         while let Ok(bytes) = socket.recv(&mut message).await {
             for line in String::from_utf8_lossy(&message[..bytes]).lines() {
-                let _ = tell.send(line.to_owned());
+                let _ = sender.send(line.to_owned());
             }
         }
     });
-    let mut hears = async |word: &str| {
-        let said = async { while heard.recv().await.expect("its task reads on") != word {} };
-        tokio::time::timeout(SAID_MAX, said).await.with_context(|| format!("the node does not say {word}"))
+    let mut expect_notification = async |word: &str| {
+        let received = async { while notifications.recv().await.expect("the reading task keeps running") != word {} };
+        tokio::time::timeout(SAID_MAX, received).await.with_context(|| format!("the node does not send {word}"))
     };
-    let path = path.to_str().context("a folder with a plain name")?;
+    let path = path.to_str().context("the path is not UTF-8")?;
     let variables = [[("NOTIFY_SOCKET", path), ("WATCHDOG_USEC", "600000")], SMALL_FOLDERS].concat();
     let wrapper = ["sh", "-c", "export WATCHDOG_PID=$$; exec \"$0\" \"$@\""];
     let mut cluster = Cluster::start_wrapped(1, &variables, &wrapper).await?;
     for word in ["READY=1", "WATCHDOG=1", "WATCHDOG=1"] {
-        hears(word).await?;
+        expect_notification(word).await?;
     }
     cluster.signal(0, Signal::HUP)?;
     for word in ["RELOADING=1", "READY=1", "WATCHDOG=1"] {
-        hears(word).await.context("after a SIGHUP")?;
+        expect_notification(word).await.context("after a SIGHUP")?;
     }
     cluster.terminate(0, SAID_MAX).await?;
-    hears("STOPPING=1").await?;
+    expect_notification("STOPPING=1").await?;
     Ok(json!({"heard": ["ready", "watchdog", "reloading", "stopping"]}))
 }

@@ -1,5 +1,5 @@
-//! The owner of a partition is killed, and `weft why` tells a person what has happened: the death, the election, and the new owner
-//! with its epoch, in this order.
+//! A partition's leader is killed. `weft why` must report the death, the election, and the new leader with its epoch,
+//! in this order.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
-/// How long the survivors may take to elect another owner and to tell of it.
-const TOLD_MAX: Duration = Duration::from_secs(120);
+/// How long the survivors may take to elect a leader and report it.
+const TOLD_MAX/*=>REPORTED_MAX*/: Duration = Duration::from_secs(120);
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start(3).await?;
@@ -27,62 +27,62 @@ pub(super) async fn check() -> Result<Value> {
     cluster.kill(killed)?;
 
     let began = Instant::now();
-    let (told, next, epoch) = loop {
-        let told = ask(survivor, "orders/0")?;
-        // Another node that does not answer in time is only busy.
-        if let Some((next, epoch)) = owner_but(&told, &owner)
-            && place(&told, &next, "becomes the owner").is_some()
-            && told["silent"] == json!([owner])
+    let (why, next, epoch) = loop {
+        let why = ask(survivor, "orders/0")?;
+        // A live node that misses the query's timeout is only busy, so try again.
+        if let Some((next, epoch)) = owner_but(&why, &owner)
+            && place(&why, &next, "becomes the owner").is_some()
+            && why["silent"] == json!([owner])
         {
-            break (told, next, epoch);
+            break (why, next, epoch);
         }
-        ensure!(began.elapsed() < TOLD_MAX, "it is not told who owns the partition, and who is silent: {told}");
+        ensure!(began.elapsed() < TOLD_MAX, "the new leader or the silent node is not reported: {why}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
-    let dead = place(&told, &next, &format!("declares {owner} dead"));
-    let stands = place(&told, &next, "stands for election");
-    let owns = place(&told, &next, "becomes the owner");
-    ensure!(dead.is_some() && dead < stands && stands < owns, "{next} does not tell it in order: {told}");
+    let dead = place(&why, &next, &format!("declares {owner} dead"));
+    let stands = place(&why, &next, "stands for election");
+    let owns = place(&why, &next, "becomes the owner");
+    ensure!(dead.is_some() && dead < stands && stands < owns, "{next} does not report the steps in order: {why}");
     let at = owns.context("it was there")?;
-    ensure!(told["decisions"][at]["epoch"] == epoch, "it owns it in epoch {epoch}, and tells of another: {told}");
+    ensure!(why["decisions"][at]["epoch"] == epoch, "it leads in epoch {epoch}, but its decision has another: {why}");
 
     let text = weft(&["--server", survivor, "why", "orders/0", "--since", "10m"])?;
-    ensure!(text.contains(&format!("is owned by {next} since epoch {epoch}")), "a person is not told: {text}");
+    ensure!(text.contains(&format!("is owned by {next} since epoch {epoch}")), "the text output lacks the leader: {text}");
     let began = Instant::now();
     let of_event = ["orders/0/0 is stored", "group billing has not handled it: the group has no consumers"];
     loop {
         let text = weft(&["--server", survivor, "why", "orders/0/0"])?;
-        if of_event.iter().all(|said| text.contains(said)) {
+        if of_event.iter().all(|sentence| text.contains(sentence)) {
             break;
         }
-        // An owner that does not answer in time leaves it open.
-        ensure!(began.elapsed() < TOLD_MAX, "it is not said what has become of an event: {text}");
+        // If the leader misses the query's timeout, the event's state is unknown, so try again.
+        ensure!(began.elapsed() < TOLD_MAX, "the event's state is not reported: {text}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     weft(&["--server", survivor, "service", "register", "shop.Cart", "--address", "127.0.0.1:9"])?;
     let text = weft(&["--server", survivor, "why", "shop.Cart"])?;
-    ensure!(text.contains("127.0.0.1:9 receives no calls"), "it is not said why nobody can call it: {text}");
-    Ok(json!({"decisions": told["decisions"].as_array().map(Vec::len)}))
+    ensure!(text.contains("127.0.0.1:9 receives no calls"), "the reason why it receives no calls is not reported: {text}");
+    Ok(json!({"decisions": why["decisions"].as_array().map(Vec::len)}))
 }
 
-fn ask(node: &str, about: &str) -> Result<Value> {
+fn ask/*=>query_why*/(node: &str, about: &str) -> Result<Value> {
     serde_json::from_str(&weft(&["--server", node, "--json", "why", about])?).context("weft why prints JSON")
 }
 
-/// Who owns the shard, and since which epoch, by the sentence that says so.
-fn owner(told: &Value) -> Option<(String, u64)> {
-    let mut sentences = told["now"].as_array()?.iter().filter_map(Value::as_str);
+/// Parses the shard's leader and its epoch from the output's summary.
+fn owner(why: &Value) -> Option<(String, u64)> {
+    let mut sentences = why["now"].as_array()?.iter().filter_map(Value::as_str);
     let (name, epoch) =
         sentences.find_map(|sentence| sentence.split_once(" is owned by "))?.1.split_once(" since epoch ")?;
     Some((name.to_owned(), epoch.parse().ok()?))
 }
 
-fn owner_but(told: &Value, last: &str) -> Option<(String, u64)> {
-    owner(told).filter(|(name, _)| name != last)
+fn owner_but(why: &Value, last: &str) -> Option<(String, u64)> {
+    owner(why).filter(|(name, _)| name != last)
 }
 
-/// Where a node tells, for the last time, something that begins so.
-fn place(told: &Value, node: &str, begins: &str) -> Option<usize> {
+/// Returns the index of a node's last decision whose text starts with `begins`.
+fn place/*=>decision_index*/(why: &Value, node: &str, begins: &str) -> Option<usize> {
     let is_it = |it: &Value| it["node"] == node && it["text"].as_str().is_some_and(|text| text.starts_with(begins));
-    told["decisions"].as_array()?.iter().rposition(is_it)
+    why["decisions"].as_array()?.iter().rposition(is_it)
 }

@@ -1,4 +1,4 @@
-//! The group of three consumers, and the ledger of what they were given and what they acked.
+//! The consumer group, and the ledger of its deliveries and acks.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +11,7 @@ use weft_sdk::{Client, Delivery};
 /// Acks that a consumer awaits at a time.
 const ACKS_MAX: usize = 1_024;
 
-/// What happened to every row, in the order in which it happened.
+/// The delivery and ack state of every row, and the violations found so far.
 pub(crate) struct Ledger {
     state: Mutex<State>,
     confirmed: watch::Sender<usize>,
@@ -26,7 +26,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Seen {
+struct Seen/*=>RowState*/ {
     /// The newest attempt delivered, as epoch, dispatch and number.
     newest: Option<(u64, u32, u32)>,
     /// The newest attempt when the ack was confirmed.
@@ -44,15 +44,15 @@ impl Ledger {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a delivery. `None` if its event is none of the rows.
+    /// Records a delivery and returns its row number, or `None` if the event is not a row.
     fn delivered(&self, delivery: &Delivery) -> Option<u32> {
         let State { rows, newest, deliveries, violations } = &mut *self.state();
         *deliveries += 1;
         let number: u32 = delivery.event.id.parse().ok().filter(|number| (*number as usize) < rows.len())?;
         let this = (delivery.epoch, delivery.dispatch, delivery.attempt);
         let seen = &mut rows[number as usize];
-        // What was given out before the ack came may still arrive. That can be a newer attempt of the same dispatch: a consumer
-        // that has lost its node is given its events again, and may ack the first attempt then.
+        // A delivery dispatched before the ack may still arrive. It can be a newer attempt of the same dispatch: a
+        // consumer that lost its node gets its events again, and may then ack the first attempt.
         let dispatch = |(epoch, dispatch, _): (u64, u32, u32)| (epoch, dispatch);
         if let Some(acked) = seen.acked.filter(|acked| dispatch(this) > dispatch(*acked)) {
             violations.push(format!(
@@ -84,12 +84,12 @@ impl Ledger {
         *self.confirmed.borrow()
     }
 
-    /// Deliveries, repeated ones too.
+    /// Returns the number of deliveries, including redeliveries.
     pub(crate) fn deliveries(&self) -> usize {
         self.state().deliveries
     }
 
-    /// What broke P4 or P5.
+    /// Returns the violations of P4 and P5.
     pub(crate) fn violations(&self) -> Vec<String> {
         self.state().violations.clone()
     }
@@ -99,18 +99,18 @@ impl Ledger {
 pub(crate) async fn consume(client: Client, topic: String, group: &'static str, ledger: Arc<Ledger>) -> Result<()> {
     let mut consumer =
         client.subscriber(&topic).credit(ACKS_MAX as u64).group(group).await.context("join the group")?;
-    let room = Arc::new(Semaphore::new(ACKS_MAX));
+    let permits = Arc::new(Semaphore::new(ACKS_MAX));
     loop {
         let delivery = consumer.next().await.context("next delivery")?;
-        // A delivery that was void before anyone looked at it was not handled by anyone.
+        // Skip a delivery that was invalidated before the consumer saw it.
         if !delivery.handle.is_valid() {
             continue;
         }
         let number = ledger.delivered(&delivery);
-        let permit = room.clone().acquire_owned().await.context("the semaphore stays open")?;
+        let permit = permits.clone().acquire_owned().await.context("the semaphore stays open")?;
         let ledger = ledger.clone();
         tokio::spawn(async move {
-            // A refused ack means that the event comes again.
+            // If the ack is rejected, the event is redelivered.
             if delivery.handle.ack_confirmed().await.is_ok()
                 && let Some(number) = number
             {

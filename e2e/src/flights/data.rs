@@ -1,4 +1,4 @@
-//! The rows, and the ways to spoil what is published of them.
+//! The input rows, and the faults that can be injected into them.
 
 use std::io::Read;
 
@@ -17,27 +17,27 @@ pub(crate) const ROWS: usize = 336_776;
 /// One row of the file.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
-    /// Its place in the file, from 0.
+    /// Its index in the file, from 0.
     pub(crate) number: u32,
     /// The tail number.
     pub(crate) key: Bytes,
-    /// The line, without its end.
+    /// The line, without its terminator.
     pub(crate) line: Bytes,
 }
 
 impl Row {
-    /// What `weft topic dump` prints of its data.
+    /// Returns the hash that `weft topic dump` prints for the row.
     pub(crate) fn sha256(&self) -> String {
         Sha256::digest(&self.line).iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 
-/// How to spoil what is published.
+/// Faults to inject into the published rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Break {
-    /// Leaves a row out.
+    /// Omits a row.
     Drop,
-    /// Changes the places of two rows of one key.
+    /// Swaps two rows of one key.
     Swap,
     /// Publishes a row twice.
     Duplicate,
@@ -57,8 +57,8 @@ pub(crate) fn rows() -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// What is to be published: the rows, unless they are to be spoiled.
-pub(crate) fn spoil(rows: &[Row], how: Option<Break>) -> Vec<Row> {
+/// Returns the rows to publish, with the fault `how` applied.
+pub(crate) fn spoil/*=>apply_fault*/(rows: &[Row], how: Option<Break>) -> Vec<Row> {
     let mut published = rows.to_vec();
     let middle = rows.len() / 2;
     match how {

@@ -1,4 +1,4 @@
-//! Flights that are published and handled all the while, and the count of what became of them.
+//! A steady background load that publishes and consumes flights, and verifies them at the end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,16 +13,16 @@ use super::data::{self, Row};
 use super::{GROUP, PARTITIONS, STEP_MAX, TOPIC, connect, wait_handled};
 use crate::report::Report;
 
-/// At this rate there are enough of them for a quarter of an hour.
+/// At this rate the rows last for a quarter of an hour.
 const EVENTS_PER_S: u32 = 350;
-/// So many more receipts show that publishing goes on.
+/// The number of further receipts that shows that publishing continues.
 const MORE: u64 = 350;
 
 pub(crate) struct Load {
     client: Client,
     producer: Producer,
-    going: Arc<AtomicBool>,
-    /// The longest time without a new receipt since it was asked for last, in milliseconds.
+    going/*=>running*/: Arc<AtomicBool>,
+    /// The longest time without a new receipt since it was last read, in milliseconds.
     gap_ms: Arc<AtomicU64>,
     /// Returns how many flights were given to the producer.
     publishing: JoinHandle<Result<usize>>,
@@ -55,7 +55,7 @@ impl Load {
     }
 
     /// Waits for receipts of flights that are published from now on.
-    pub(crate) async fn goes_on(&self) -> Result<()> {
+    pub(crate) async fn goes_on/*=>wait_for_progress*/(&self) -> Result<()> {
         let deadline = Instant::now() + STEP_MAX;
         let before = self.producer.published().events;
         while self.producer.published().events < before + MORE {
@@ -66,7 +66,7 @@ impl Load {
         Ok(())
     }
 
-    /// Ends the load: each flight that was published must be stored, and once, and the group must have handled all.
+    /// Stops the load. Checks that each published flight is stored once, and that the group has handled all.
     pub(crate) async fn stop(self, report: &mut Report) -> Result<()> {
         self.going.store(false, Ordering::Relaxed);
         let given = self.publishing.await??;

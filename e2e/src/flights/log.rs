@@ -1,4 +1,4 @@
-//! What the log holds at the end, against the file.
+//! Compares the final log with the input file.
 
 use std::collections::HashMap;
 
@@ -24,7 +24,8 @@ pub(super) fn parse(dump: &str) -> Result<Vec<Stored>> {
     lines.map(|line| serde_json::from_str(line).with_context(|| format!("read the dump's line {line}"))).collect()
 }
 
-/// Exactly the rows of the file, each once, per key in the order of the file, at dense offsets of growing epochs.
+/// Checks that the log has each row exactly once, in file order per key, at consecutive offsets with non-decreasing
+/// epochs.
 pub(super) fn check(rows: &[Row], stored: &[Stored], report: &mut Report) {
     report.figure("stored", stored.len());
     report.check(stored.len() == rows.len(), || format!("the log holds {} rows, not {}", stored.len(), rows.len()));
@@ -34,19 +35,19 @@ pub(super) fn check(rows: &[Row], stored: &[Stored], report: &mut Report) {
     let mut newest: HashMap<&str, u32> = HashMap::new();
     for event in stored {
         let (offset, epoch) = next.entry(event.partition).or_default();
-        let place = format!("partition {} offset {}", event.partition, event.offset);
-        report.check(event.offset == *offset, || format!("{place}: expected offset {offset}"));
-        report.check(event.epoch >= *epoch, || format!("{place}: epoch {} after {epoch}", event.epoch));
+        let position = format!("partition {} offset {}", event.partition, event.offset);
+        report.check(event.offset == *offset, || format!("{position}: expected offset {offset}"));
+        report.check(event.epoch >= *epoch, || format!("{position}: epoch {} after {epoch}", event.epoch));
         (*offset, *epoch) = (event.offset + 1, event.epoch);
         let Some(row) = numbers.get(&event.sha256) else {
-            report.fail(format!("{place} is none of the rows"));
+            report.fail(format!("{position} is not one of the rows"));
             continue;
         };
         times[row.number as usize] += 1;
-        report.check(row.key == event.key.as_bytes(), || format!("{place} has the key {}", event.key));
+        report.check(row.key == event.key.as_bytes(), || format!("{position} has the key {}", event.key));
         let before = newest.insert(&event.key, row.number);
         report.check(before.is_none_or(|before| before < row.number), || {
-            format!("{place}: row {} follows row {before:?} of the same key", row.number)
+            format!("{position}: row {} follows row {before:?} of the same key", row.number)
         });
     }
     for (number, times) in times.into_iter().enumerate().filter(|(_, times)| *times != 1) {

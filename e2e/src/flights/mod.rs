@@ -1,4 +1,4 @@
-//! The main job on real input: 336,776 departures through three nodes, two of which are killed on the way.
+//! Publishes and consumes real data, 336,776 flight departures, through three nodes, two of which are killed meanwhile.
 
 pub(crate) mod consume;
 pub(crate) mod data;
@@ -25,17 +25,17 @@ use publish::Progress;
 pub(crate) const TOPIC: &str = "flights";
 const GROUP: &str = "board";
 const PARTITIONS: u32 = 8;
-/// How long the killed node stays away.
-const AWAY: Duration = Duration::from_secs(5);
+/// How long the first killed node stays down.
+const AWAY/*=>DOWNTIME*/: Duration = Duration::from_secs(5);
 /// How long any one step may take.
 const STEP_MAX: Duration = Duration::from_secs(600);
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     frame: frame::Args<Break>,
-    /// The first rows only, to try things out.
+    /// Uses only this many rows.
     #[arg(long, default_value_t = ROWS)]
     rows: usize,
     /// Kills no node.
@@ -47,7 +47,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = frame::report("flights", args.frame.how);
     let check = async |cluster: &mut Cluster, report: &mut Report| check(&args, cluster, report).await;
-    // It is also measured: the nodes are as they are by default.
+    // This check also measures performance, so the nodes have their default settings.
     match Cluster::start_with(3, &[]).await {
         Ok(cluster) => frame::on(cluster, args.frame.keep, &mut report, check).await,
         Err(error) => report.fail(format!("{error:#}")),
@@ -83,7 +83,7 @@ async fn check(args: &Args, cluster: &mut Cluster, report: &mut Report) -> Resul
     }
     figures(&progress, report)?;
     wait_handled(&connect(&servers[2..]).await?, &ledger).await?;
-    // What is delivered wrongly may come late.
+    // A wrong redelivery may arrive late.
     tokio::time::sleep(Duration::from_secs(1)).await;
     for consumer in &consumers {
         report.check(!consumer.is_finished(), || "a consumer has ended".to_owned());
@@ -133,7 +133,7 @@ async fn start_group(servers: &[String], ledger: &Arc<Ledger>) -> Result<Vec<Joi
     Ok(consumers)
 }
 
-/// Sees to it that `node` owns a shard with a partition of the topic; returns how many partitions it owns.
+/// Ensures that `node` leads at least one of the topic's partitions. Returns how many it leads.
 async fn give_a_busy_shard(client: &Client, node: &str) -> Result<usize> {
     let deadline = Instant::now() + STEP_MAX;
     loop {
@@ -151,8 +151,8 @@ async fn give_a_busy_shard(client: &Client, node: &str) -> Result<usize> {
     }
 }
 
-/// Kills node 1 at one third, starts it again after 5 s, and kills node 2 at two thirds, once node 1 has caught
-/// up. Returns when the kills were.
+/// Kills node 1 after a third of the rows and restarts it after 5 s. Kills node 2 after two thirds, once node 1 has
+/// caught up. Returns the times of the kills.
 async fn kill_two(
     cluster: &mut Cluster,
     rows: usize,
@@ -168,7 +168,7 @@ async fn kill_two(
     wait_committed(cluster, progress, rows * 2 / 3).await?;
     cluster.wait_healthy(STEP_MAX).await.context("n1 catches up")?;
     eprintln!("n1 has caught up {:.1} s after its kill", first.elapsed().as_secs_f64());
-    // The publisher goes on first, so that the second kill too hits a busy cluster.
+    // Resume the publisher first, so that the second kill also hits a busy cluster.
     gate.send_replace(usize::MAX);
     wait_committed(cluster, progress, rows * 2 / 3 + rows / 100).await?;
     cluster.kill(1)?;
@@ -188,12 +188,12 @@ async fn wait_committed(cluster: &mut Cluster, progress: &Progress, count: usize
     Ok(())
 }
 
-/// Waits until the group's cursors have passed everything. The ledger alone cannot tell: an ack whose owner died
-/// before it answered may have been committed, and then the row never comes again.
+/// Waits until the group's cursors have passed all events. The ledger is not enough: an ack may be committed although
+/// its leader died before confirming it, and that row is never redelivered.
 async fn wait_handled(client: &Client, ledger: &Ledger) -> Result<()> {
     let deadline = Instant::now() + STEP_MAX;
     loop {
-        // While owners change, not all of them answer.
+        // During a failover, some leaders do not respond.
         let groups = client.topics().describe(TOPIC).await.map(|topic| topic.groups).unwrap_or_default();
         let cursors: Vec<u64> = groups.iter().flat_map(|group| &group.cursors).map(|cursor| cursor.lag).collect();
         if cursors.len() == PARTITIONS as usize && cursors.iter().all(|lag| *lag == 0) {

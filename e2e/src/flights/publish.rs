@@ -1,4 +1,4 @@
-//! The publisher: every row in order through node 1, on through another node when that is killed.
+//! The publisher. It sends every row in order through node 1, and fails over when that node is killed.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use super::data::Row;
 /// Receipts that may be awaited per partition before the publisher waits.
 const PENDING_MAX: usize = 65_536;
 
-/// What the publisher has seen, shared with the check.
+/// The publisher's measurements, shared with the check.
 #[derive(Default)]
 pub(super) struct Progress {
     /// Rows with a receipt.
@@ -31,7 +31,7 @@ struct Times {
     /// Microseconds from `send` to receipt.
     latencies: Vec<u64>,
     errors: Vec<String>,
-    /// Times at which the publisher waited by itself: no receipt was due.
+    /// The intervals in which the publisher was paused, so that no receipt was due.
     pauses: VecDeque<(Instant, Instant)>,
 }
 
@@ -48,7 +48,7 @@ impl Progress {
         self.committed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The longest time without a receipt in the 20 s after `kill`, the publisher's own pauses left out.
+    /// Returns the longest time without a receipt in the 20 s after `kill`, excluding the publisher's pauses.
     pub(super) fn longest_gap(&self, kill: Instant) -> Duration {
         let times = self.times();
         let paused = |from: Instant, to: Instant| -> Duration {
@@ -75,7 +75,7 @@ impl Progress {
         Ok((at(0.5), at(0.99)))
     }
 
-    /// Receipts a second while it was publishing.
+    /// Returns the receipts per second, excluding the publisher's pauses.
     pub(super) fn events_per_second(&self) -> f64 {
         let times = self.times();
         let (Some(first), Some(last)) = (times.receipts.iter().min(), times.receipts.iter().max()) else { return 0.0 };
@@ -89,7 +89,7 @@ impl Progress {
     }
 }
 
-/// Publishes `rows` in order; goes no further than what `gate` lets through.
+/// Publishes `rows` in order. Pauses when it has sent as many as `gate` allows.
 pub(super) async fn publish(
     client: Client,
     topic: &str,
@@ -99,7 +99,7 @@ pub(super) async fn publish(
     progress: Arc<Progress>,
 ) -> Result<()> {
     let producer = client.producer(topic).timeout(STEP_MAX).open().await.context("open the producer")?;
-    // Receipts of a partition come in order: one collector each sees every receipt when it comes.
+    // A partition's receipts arrive in order, so one collector per partition timestamps each without delay.
     let mut collectors = Vec::new();
     let mut queues = Vec::new();
     for _ in 0..partitions {
@@ -111,7 +111,7 @@ pub(super) async fn publish(
         if *gate.borrow_and_update() <= count {
             producer.flush().await.context("flush")?;
             let waiting_since = Instant::now();
-            gate.wait_for(|open| *open > count).await.context("the check goes on")?;
+            gate.wait_for(|open| *open > count).await.context("the check has ended")?;
             progress.times().pauses.push_back((waiting_since, Instant::now()));
         }
         let mut event = weft_sdk::event(row.key.clone(), row.line.clone());

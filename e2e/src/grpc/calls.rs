@@ -1,5 +1,5 @@
-//! Calls under load, and what must hold of them: one outcome each, none run twice, and only those may fail that had reached the
-//! instance that died.
+//! Calls under load. Each must have one outcome and run at most once, and only calls that reached the killed instance
+//! may fail.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,17 +14,16 @@ use super::outcomes;
 use crate::python::{Call, Client};
 use crate::report::Report;
 
-/// How long the load runs at least before and after something is killed.
+/// The minimum duration of the load before and after the kill.
 const AROUND: Duration = Duration::from_secs(1);
-/// Calls that are answered before it, and after it and the last that has failed.
-const ANSWERED: usize = 200;
-/// How long after the kill it may be told that a call is lost.
+/// The number of successful calls to wait for before the kill, and after the kill and the last failure.
+const ANSWERED/*=>SUCCESSES_MIN*/: usize = 200;
+/// How long after the kill a lost call may be reported.
 const LOST_MS_MAX: u64 = 10_000;
-/// The calls that are in flight at a time: one of each of the client's workers.
-const UNNOTED_MAX: usize = 16;
+/// The number of calls in flight: one per worker of the client.
+const UNNOTED_MAX/*=>UNRECORDED_MAX*/: usize = 16;
 
-/// Has a client call without a pause, and kills something meanwhile. Returns the calls and when the kill was, in milliseconds since
-/// 1970.
+/// Runs `kill` while a client calls continuously. Returns the calls, and the time of the kill in Unix milliseconds.
 pub(crate) async fn under_load(client: Client, kill: impl FnOnce() -> Result<()>) -> Result<(Vec<Call>, u64)> {
     let client = client.running::<Call>()?;
     client.until("calls are answered", |calls| answered_after(0, calls) >= ANSWERED).await?;
@@ -32,30 +31,30 @@ pub(crate) async fn under_load(client: Client, kill: impl FnOnce() -> Result<()>
     let killed_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     kill()?;
     tokio::time::sleep(AROUND).await;
-    let goes_on = client.until("calls are answered again", |calls| answered_after(killed_ms, calls) >= ANSWERED).await;
-    if let Err(error) = goes_on {
-        // What has become of all calls says more.
+    let recovered = client.until("calls are answered again", |calls| answered_after(killed_ms, calls) >= ANSWERED).await;
+    if let Err(error) = recovered {
+        // Continue, because the checks of the individual calls give a better diagnosis.
         eprintln!("{error:#}");
     }
     Ok((client.end().await?, killed_ms))
 }
 
-/// Calls that were answered after this time and after the last that has failed.
+/// Counts the successful calls after both `at_ms` and the last failure.
 fn answered_after(at_ms: u64, calls: &[Call]) -> usize {
     let last_failure = calls.iter().filter(|call| call.status != "OK").map(|call| call.at_ms).max().unwrap_or(0);
     calls.iter().filter(|call| call.at_ms > last_failure.max(at_ms) && call.status == "OK").count()
 }
 
-/// What the servers have noted of calls: by id, the names of the servers.
-pub(crate) struct Noted {
-    /// Those that it came to.
-    came: BTreeMap<String, Vec<String>>,
-    /// Those that began it.
+/// The servers' records of calls: the names of the servers, by call ID.
+pub(crate) struct Noted/*=>ServerRecords*/ {
+    /// The servers that received each call.
+    came/*=>received*/: BTreeMap<String, Vec<String>>,
+    /// The servers that began to run each call.
     began: BTreeMap<String, Vec<String>>,
 }
 
 impl Noted {
-    /// Reads the notes of all servers.
+    /// Reads the records of all servers.
     pub(crate) fn read(folder: &Path) -> Result<Noted> {
         #[derive(Deserialize)]
         struct Line {
@@ -84,11 +83,11 @@ impl Noted {
         self.began.get(&call.id).map_or(&[], Vec::as_slice)
     }
 
-    fn came(&self, call: &Call) -> &[String] {
+    fn came/*=>received*/(&self, call: &Call) -> &[String] {
         self.came.get(&call.id).map_or(&[], Vec::as_slice)
     }
 
-    /// Every call has one outcome, none ran twice, and none that was answered ran nowhere.
+    /// Checks that every call has one outcome, none ran twice, and every successful one ran.
     pub(crate) fn check(&self, calls: &[Call], report: &mut Report) {
         let mut seen = BTreeMap::<&str, usize>::new();
         for call in calls {
@@ -101,9 +100,9 @@ impl Noted {
     }
 }
 
-/// An instance was killed: a call that had reached it may fail with an unknown outcome, no other may fail. What lay in its
-/// socket when it died had reached it too, and it could not note that: such a call was under way at the kill, and there are
-/// no more than were in flight.
+/// Checks the calls after an instance was killed. Only a call that reached it may fail, and only with an unknown
+/// outcome. A call in its socket buffer reached it without being recorded, so such failures are allowed around the
+/// kill, up to the number of calls in flight.
 pub(crate) fn check_instance_killed(calls: &[Call], noted: &Noted, killed_ms: u64, report: &mut Report) {
     let mut unnoted = 0;
     for call in calls.iter().filter(|call| call.status != "OK") {
@@ -117,7 +116,7 @@ pub(crate) fn check_instance_killed(calls: &[Call], noted: &Noted, killed_ms: u6
             format!("call {} failed with {} {}: OUTCOME_UNKNOWN is documented", call.id, call.status, call.detail)
         });
     }
-    report.check(unnoted <= UNNOTED_MAX, || format!("{unnoted} calls failed that the dead instance had not noted"));
+    report.check(unnoted <= UNNOTED_MAX, || format!("{unnoted} calls failed that the dead instance had not recorded"));
     let after = calls.iter().filter(|call| call.at_ms > killed_ms && call.status == "OK").count();
     report.check(after > 100, || format!("only {after} calls were answered after the kill"));
     let outcomes = outcomes(calls);
@@ -125,7 +124,8 @@ pub(crate) fn check_instance_killed(calls: &[Call], noted: &Noted, killed_ms: u6
     report.figure("instance_killed", json!({"outcomes": outcomes, "unnoted": unnoted, "longest_ms": longest_ms}));
 }
 
-/// The client's own node was killed: what was on its way may fail, and the client goes on through its other address.
+/// Checks the calls after the client's own node was killed. Calls in flight may fail, and the client must continue
+/// through its other address.
 pub(crate) fn check_node_killed(calls: &[Call], killed_ms: u64, report: &mut Report) {
     let after = answered_after(killed_ms, calls);
     report.check(after > 100, || format!("only {after} calls were answered after the last that failed"));

@@ -22,39 +22,39 @@ pub(crate) const CALLABLE_MAX: Duration = Duration::from_secs(120);
 /// Cases of `conform` in the client's program.
 const CASES: usize = 19;
 
-/// Ways to spoil what an instance does; each must make the check fail.
+/// Faults to inject into an instance; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// It notes each call twice, as if it had run twice.
+    /// The instance records each call twice, as if it had run twice.
     Twice,
-    /// It leaves out the first value of the metadata.
+    /// The instance omits the first metadata value.
     Metadata,
-    /// It leaves out the first byte of the data.
+    /// The instance omits the first byte of the data.
     Data,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let spoil = args.spoil();
+    let fault = args.spoil();
     beside::python("grpc", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &spoil, cluster, report).await
+        check(python, folder, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, folder: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let mut first = python.server("first", folder, spoil)?;
-    // The instances' home is node 2, the clients begin at node 1.
+    let mut first = python.server("first", folder, fault)?;
+    // The instances' home is node 2, and the clients start at node 1.
     register(&nodes[1], &first, "grpc")?;
     callable(&nodes, SERVICE, 1).await?;
     conform(python, folder, &nodes, report)?;
 
-    let second = python.server("second", folder, spoil)?;
-    // It is all that is left under load, and must not be taken out because it is busy.
+    let second = python.server("second", folder, fault)?;
+    // This will be the only instance under load, so use a TCP check, which does not fail when it is busy.
     register(&nodes[1], &second, "tcp")?;
     callable(&nodes, SERVICE, 2).await?;
     let calls = under_load(load(python, &nodes[..1], "instance")?, || first.kill()).await?;
@@ -74,7 +74,7 @@ fn register(node: &str, server: &Server, check: &str) -> Result<()> {
     weft(&command).map(drop)
 }
 
-/// Waits until every node that runs sees `count` healthy instances of a service.
+/// Waits until each of `nodes` sees `count` healthy instances of a service.
 pub(crate) async fn callable(nodes: &[String], service: &str, count: u64) -> Result<()> {
     let deadline = Instant::now() + CALLABLE_MAX;
     for node in nodes {
@@ -99,13 +99,13 @@ pub(crate) async fn callable(nodes: &[String], service: &str, count: u64) -> Res
 
 /// Every kind of call, through node 1; reflection and health through node 3.
 fn conform(python: &Python, folder: &Path, nodes: &[String], report: &mut Report) -> Result<()> {
-    let directory = folder.to_str().context("a folder with a plain name")?;
+    let directory = folder.to_str().context("the path is not UTF-8")?;
     let client = python.client(&["conform", "--server", &nodes[0], "--other", &nodes[2], "--directory", directory])?;
     report.cases(client.lines()?, CASES);
     Ok(())
 }
 
-/// Calls without a pause from a client that knows `nodes`.
+/// Starts a client that calls continuously through `nodes`.
 fn load(python: &Python, nodes: &[String], prefix: &str) -> Result<Client> {
     let mut arguments = vec!["load", "--prefix", prefix];
     for node in nodes {

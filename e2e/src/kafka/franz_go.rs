@@ -49,7 +49,7 @@ pub(super) async fn check(kafka: &Endpoint<'_>) -> Result<()> {
         Ok(events)
     };
 
-    // A new version of franz-go must not add tests that nobody has decided on.
+    // A new version of franz-go must not add tests that the list does not classify.
     let listed = listed_tests();
     let printed: Vec<String> = go_test(&["-list=^Test"]).await?.into_iter().filter_map(|it| it.output).collect();
     let existing: BTreeSet<&str> = printed.iter().map(|line| line.trim()).filter(|it| it.starts_with("Test")).collect();

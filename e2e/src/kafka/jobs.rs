@@ -135,7 +135,7 @@ impl Job {
         Ok(self.read("out") + &self.log())
     }
 
-    /// Returns what the job has written to standard error so far.
+    /// Returns the job's standard error so far.
     pub(super) fn log(&self) -> String {
         self.read("err")
     }

@@ -24,7 +24,7 @@ pub(super) struct Api {
     token: Arc<str>,
 }
 
-/// What a PATCH does with lists: some of Kubernetes' are merged by a key, as conditions by their type.
+/// The patch type that merges some lists by a key, such as conditions by their type.
 const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
 
 impl Api {
@@ -37,7 +37,7 @@ impl Api {
         Ok(Api { address, tls: TlsConnector::from(Arc::new(config)), token: token.into() })
     }
 
-    /// An object or a list; `None` if there is none.
+    /// Gets an object or a list. Returns `None` if it does not exist.
     pub(super) async fn get(&self, path: &str) -> Result<Option<Value>> {
         match self.ask(Method::GET, path, None).await? {
             (404, _) => Ok(None),
@@ -45,7 +45,7 @@ impl Api {
         }
     }
 
-    /// The items of a list, as the server has them in memory.
+    /// Lists objects from the server's watch cache.
     pub(super) async fn list(&self, path: &str) -> Result<Vec<Value>> {
         let found = self.get(&format!("{path}?resourceVersion=0")).await?;
         match found.map(|mut list| list["items"].take()) {
@@ -54,7 +54,7 @@ impl Api {
         }
     }
 
-    /// Creates an object; that there is one already is no error.
+    /// Creates an object, and succeeds if it already exists.
     pub(super) async fn create(&self, path: &str, object: &Value) -> Result<()> {
         match self.ask(Method::POST, path, Some(object)).await? {
             (409, _) => Ok(()),
@@ -62,17 +62,17 @@ impl Api {
         }
     }
 
-    /// Merges into an object; false if there is none, or another of that name by now.
+    /// Patches an object. Returns false if it does not exist, or was replaced by another of the same name.
     pub(super) async fn patch(&self, path: &str, change: &Value) -> Result<bool> {
         match self.ask(Method::PATCH, path, Some(change)).await? {
             (404 | 409, _) => Ok(false),
-            // A change for an id that is over is checked as a whole before the ids are compared.
+            // The server validates a patch before it compares UIDs, so a stale UID appears as a validation error.
             (422, answer) if answer["message"].as_str().is_some_and(|why| why.contains("metadata.uid")) => Ok(false),
             answer => wanted(path, answer).map(|_| true),
         }
     }
 
-    /// Deletes an object with these options; that there is none is no error.
+    /// Deletes an object with these options, and succeeds if it does not exist.
     pub(super) async fn delete(&self, path: &str, options: &Value) -> Result<()> {
         match self.ask(Method::DELETE, path, Some(options)).await? {
             (404 | 409, _) => Ok(()),
@@ -80,11 +80,11 @@ impl Api {
         }
     }
 
-    /// The status and the body of an answer.
-    pub(super) async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
+    /// Sends a request, and returns the response's status and body.
+    pub(super) async fn ask/*=>request*/(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
         let tcp = TcpStream::connect(self.address).await.context("connect to the API server")?;
         let name = ServerName::from(self.address.ip());
-        let tls = self.tls.connect(name, tcp).await.context("greet the API server")?;
+        let tls = self.tls.connect(name, tcp).await.context("TLS handshake with the API server")?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
         let kind = if method == Method::PATCH { STRATEGIC_MERGE } else { "application/json" };
@@ -103,7 +103,7 @@ impl Api {
     }
 }
 
-fn wanted(path: &str, (status, answer): (u16, Value)) -> Result<Value> {
+fn wanted/*=>require_success*/(path: &str, (status, answer): (u16, Value)) -> Result<Value> {
     if status >= 300 {
         bail!("{path}: {status} {}", answer["message"].as_str().unwrap_or_default());
     }

@@ -1,5 +1,5 @@
-//! The Helm chart, rendered without a cluster: what it takes, what it says of values that are wrong, and whether Kubernetes knows
-//! all of its fields. And that the commands of the manual are Helm's.
+//! Renders the Helm chart without a cluster. Checks the output for valid values, the errors for invalid ones, the
+//! manifests against Kubernetes' schemas, and the Helm commands in the manual.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -34,13 +34,13 @@ fn start(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Where the chart is.
-pub(super) fn folder() -> Result<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("e2e is a folder of the repository")?;
+/// Returns the chart's directory.
+pub(super) fn folder/*=>directory*/() -> Result<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("e2e is a directory of the repository")?;
     Ok(root.join("deploy/helm/weft"))
 }
 
-/// Values that turn on all that needs no further controller in the cluster.
+/// Returns values that enable every option that needs no further controller in the cluster.
 pub(super) fn options() -> Value {
     json!({
         "replicas": 1, "zone": "cellar", "stopSeconds": 10, "startSeconds": 60, "maxUnavailable": 0,
@@ -60,12 +60,12 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
     let linted = Command::new(helm).args(["lint", "--strict"]).arg(&chart).output().context("start helm")?;
     report.check(linted.status.success(), || format!("helm lint: {}", String::from_utf8_lossy(&linted.stdout)));
     let render = |values: &Value| -> Result<Output> {
-        let mut asked = Command::new(helm);
-        asked.args(["template", "weft"]).arg(&chart).args(["--kube-version", KUBERNETES]);
+        let mut command = Command::new(helm);
+        command.args(["template", "weft"]).arg(&chart).args(["--kube-version", KUBERNETES]);
         for (key, value) in values.as_object().into_iter().flatten() {
-            asked.args(["--set-json", &format!("{key}={value}")]);
+            command.args(["--set-json", &format!("{key}={value}")]);
         }
-        asked.output().context("start helm")
+        command.output().context("start helm")
     };
     takes_what_is_right(&render, python, report)?;
     refuses_what_is_wrong(&render, report)?;
@@ -74,7 +74,7 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
 
 type Render<'a> = &'a dyn Fn(&Value) -> Result<Output>;
 
-/// Whom the NetworkPolicy lets in as clients if nobody else is named: the nodes, `helm test`, and backups.
+/// The NetworkPolicy's built-in clients: the nodes, `helm test`, and backups.
 const NODES_ALONE: &str = "from:
         - podSelector:
             matchLabels:
@@ -88,10 +88,10 @@ const NODES_ALONE: &str = "from:
               weft.dev/backup-of: weft
 ";
 
-fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
+fn takes_what_is_right/*=>accepts_valid_values*/(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
     let following = json!({"config": {"kubernetes": {"services": true, "namespaces": "shop, bank"}}});
     let namespace = format!("{NODES_ALONE}        - podSelector: {{}}\n");
-    let nobody = format!("{NODES_ALONE}    - ports:\n");
+    let no_clients = format!("{NODES_ALONE}    - ports:\n");
     let extras = json!({
         "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy.example"}],
         "extraVolumes": [{"name": "roots", "secret": {"secretName": "roots"}}],
@@ -107,7 +107,7 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
             vec!["replicas: 3", "kind: Secret", "WEFT_API__INSECURE", "metadata.labels['topology.kubernetes.io/zone']"],
         ),
         (json!({}), vec![&*namespace]),
-        (json!({"networkPolicy": {"clients": [], "operators": [{"podSelector": {}}]}}), vec![&*nobody]),
+        (json!({"networkPolicy": {"clients": [], "operators": [{"podSelector": {}}]}}), vec![&*no_clients]),
         (
             json!({"networkPolicy": {"enabled": false}, "config": {"api": {"insecure": true}}}),
             vec!["WEFT_API__INSECURE"],
@@ -207,8 +207,8 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
     for (values, wanted) in taken {
         let output = render(&values)?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let said = String::from_utf8_lossy(&output.stderr);
-        report.check(output.status.success(), || format!("{values} is refused: {said}"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        report.check(output.status.success(), || format!("{values} is refused: {stderr}"));
         for part in wanted {
             report.check(text.contains(part), || format!("{values} leads to no `{part}`"));
         }
@@ -220,7 +220,7 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
     Ok(())
 }
 
-fn refuses_what_is_wrong(render: Render<'_>, report: &mut Report) -> Result<()> {
+fn refuses_what_is_wrong/*=>rejects_invalid_values*/(render: Render<'_>, report: &mut Report) -> Result<()> {
     let refused = [
         (json!({"replicas": 0}), "replicas"),
         (json!({"replica": 3}), "replica"),
@@ -247,15 +247,15 @@ fn refuses_what_is_wrong(render: Render<'_>, report: &mut Report) -> Result<()> 
     ];
     for (values, wanted) in refused {
         let output = render(&values)?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         report
-            .check(!output.status.success() && said.contains(wanted), || format!("{values} should be refused: {said}"));
+            .check(!output.status.success() && stderr.contains(wanted), || format!("{values} should be refused: {stderr}"));
     }
     Ok(())
 }
 
-/// The values in the manual's commands are rendered; of commands that need a cluster the flags are read.
-fn understands_the_manual(helm: &Path, chart: &Path, report: &mut Report) -> Result<()> {
+/// Checks that Helm accepts the flags of the manual's commands, and that their values render.
+fn understands_the_manual/*=>accepts_manual_commands*/(helm: &Path, chart: &Path, report: &mut Report) -> Result<()> {
     let manual = std::io::read_to_string(repository_file("docs/deploy/kubernetes.md")?)?;
     let mut count = 0;
     for line in manual.lines().filter(|line| line.starts_with("helm ")) {
@@ -263,14 +263,14 @@ fn understands_the_manual(helm: &Path, chart: &Path, report: &mut Report) -> Res
         let words: Vec<&str> = line.split(" #").next().unwrap_or_default().split_whitespace().skip(1).collect();
         let mut known = Command::new(helm);
         let output = known.args(&words).arg("--help").output().context("start helm")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        report.check(output.status.success(), || format!("{line}: {said}"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        report.check(output.status.success(), || format!("{line}: {stderr}"));
         let values: Vec<&str> = words.windows(2).filter(|pair| pair[0] == "--set").flatten().copied().collect();
         let mut rendered = Command::new(helm);
         rendered.args(["template", "weft"]).arg(chart).args(["--kube-version", KUBERNETES]).args(values);
         let output = rendered.output().context("start helm")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        report.check(output.status.success(), || format!("{line}: {said}"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        report.check(output.status.success(), || format!("{line}: {stderr}"));
     }
     ensure!(count >= 8, "only {count} commands of Helm are in docs/deploy/kubernetes.md");
     Ok(())

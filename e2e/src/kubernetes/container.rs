@@ -1,4 +1,4 @@
-//! A container of a pod as a process: its own root, network, user, variables and files.
+//! Runs a pod's container as a process, with its own root, network, user, environment and files.
 
 use std::fs::OpenOptions;
 use std::net::Ipv4Addr;
@@ -11,20 +11,21 @@ use tokio::process::{Child, Command};
 
 use super::network::API_SERVICE;
 
-/// Where the pod is.
-pub(super) struct Place {
-    /// The name of its network.
+/// The network, volumes and files that a pod's containers share.
+pub(super) struct Place/*=>Sandbox*/ {
+    /// The name of the pod's network namespace.
     pub(super) network: String,
     pub(super) address: Ipv4Addr,
-    /// By the volume's name.
+    /// Each volume's name and directory.
     pub(super) volumes: Vec<(String, PathBuf)>,
-    pub(super) folder: PathBuf,
+    pub(super) folder/*=>directory*/: PathBuf,
     pub(super) hosts: PathBuf,
     pub(super) log: PathBuf,
 }
 
-/// Makes a root in memory as the image has it, with nothing but the program, beside what a program of a debug build is
-/// linked with, and becomes the program. Arguments: root, hosts, program, user, groups; volumes come before `--`.
+/// A script that builds an in-memory root like the image's, with only the program and the libraries that a debug build
+/// needs, and executes the program in it. Its arguments are root, hosts, program, user, groups and writable, then the
+/// volumes up to `--`.
 const ENTER: &str = r#"
 set -e
 root=$1 hosts=$2 program=$3 user=$4 groups=$5 writable=$6
@@ -52,39 +53,40 @@ shift
 exec chroot --userspec="$user" --groups="$groups" "$root" /weft "$@"
 "#;
 
-/// Starts a command in a container that runs, as its preStop hook: a process beside the first, with all that this one has.
+/// Runs a command in a running container, such as its preStop hook. The process has the same settings as the
+/// container's first one.
 ///
 /// # Errors
-/// As `start`.
-pub(super) fn execute(pod: &Value, container: &Value, command: &Value, place: &Place, program: &Path) -> Result<Child> {
+/// The same as for `start`.
+pub(super) fn execute(pod: &Value, container: &Value, command: &Value, sandbox: &Place, program: &Path) -> Result<Child> {
     let (first, arguments) = command.as_array().and_then(|words| words.split_first()).context("a command has words")?;
     ensure!(*first == "weft", "the image has one program, weft, and no {first}");
     let mut process = container.clone();
     process["args"] = arguments.into();
-    start(pod, &process, place, program)
+    start(pod, &process, sandbox, program)
 }
 
 /// Starts a container.
 ///
 /// # Errors
-/// It asks for something that this stand-in for a kubelet does not know.
-pub(super) fn start(pod: &Value, container: &Value, place: &Place, program: &Path) -> Result<Child> {
+/// The container uses a feature that this stub kubelet does not support.
+pub(super) fn start(pod: &Value, container: &Value, sandbox: &Place, program: &Path) -> Result<Child> {
     let name = container["name"].as_str().context("a container has a name")?;
     ensure!(container["command"].is_null(), "{name}: the image has one program, and that is its entrypoint");
     ensure!(container["envFrom"].is_null(), "{name}: envFrom is not known here");
-    let variables = variables(pod, container, place)?;
+    let variables = variables(pod, container, sandbox)?;
     let security = &pod["spec"]["securityContext"];
     let id = |key: &str| security[key].as_u64().unwrap_or(0);
     ensure!(security["runAsNonRoot"] == true && id("runAsUser") != 0, "{name}: runs as root");
     let writable = if container["securityContext"]["readOnlyRootFilesystem"] == true { "no" } else { "yes" };
 
-    let log = OpenOptions::new().create(true).append(true).open(&place.log)?;
+    let log = OpenOptions::new().create(true).append(true).open(&sandbox.log)?;
     let mut command = Command::new("ip");
-    command.args(["netns", "exec", &place.network, "unshare", "--mount", "sh", "-c", ENTER, "sh"]);
-    command.arg(place.folder.join("root")).arg(&place.hosts).arg(program);
+    command.args(["netns", "exec", &sandbox.network, "unshare", "--mount", "sh", "-c", ENTER, "sh"]);
+    command.arg(sandbox.folder.join("root")).arg(&sandbox.hosts).arg(program);
     command.args([format!("{}:{}", id("runAsUser"), id("runAsGroup")), id("fsGroup").to_string(), writable.into()]);
     for mount in container["volumeMounts"].as_array().into_iter().flatten() {
-        let volume = place.volumes.iter().find(|(volume, _)| mount["name"] == **volume);
+        let volume = sandbox.volumes.iter().find(|(volume, _)| mount["name"] == **volume);
         let (_, folder) = volume.with_context(|| format!("{name} mounts {}, which is no volume", mount["name"]))?;
         let at = mount["mountPath"].as_str().context("a mount has a path")?;
         command.arg(folder).args([at, if mount["readOnly"] == true { "ro" } else { "rw" }]);
@@ -99,7 +101,7 @@ pub(super) fn start(pod: &Value, container: &Value, place: &Place, program: &Pat
     command.spawn().with_context(|| format!("start {name}"))
 }
 
-fn variables(pod: &Value, container: &Value, place: &Place) -> Result<Vec<(String, String)>> {
+fn variables(pod: &Value, container: &Value, sandbox: &Place) -> Result<Vec<(String, String)>> {
     let api = [
         ("KUBERNETES_SERVICE_HOST", API_SERVICE.ip().to_string()),
         ("KUBERNETES_SERVICE_PORT", API_SERVICE.port().to_string()),
@@ -109,26 +111,26 @@ fn variables(pod: &Value, container: &Value, place: &Place) -> Result<Vec<(Strin
         let name = variable["name"].as_str().context("a variable has a name")?;
         let value = match &variable["valueFrom"] {
             Value::Null => expand(variable["value"].as_str().unwrap_or_default(), &known),
-            from => field(pod, place, from["fieldRef"]["fieldPath"].as_str().context("fieldRef alone is known here")?)?,
+            from => field(pod, sandbox, from["fieldRef"]["fieldPath"].as_str().context("fieldRef alone is known here")?)?,
         };
         known.push((name.to_owned(), value));
     }
     Ok(known)
 }
 
-/// What the downward API says; nothing where the pod has no such label.
-fn field(pod: &Value, place: &Place, path: &str) -> Result<String> {
+/// Resolves a field of the downward API. A missing label is empty.
+fn field(pod: &Value, sandbox: &Place, path: &str) -> Result<String> {
     if let Some(label) = path.strip_prefix("metadata.labels['").and_then(|rest| rest.strip_suffix("']")) {
         return Ok(pod["metadata"]["labels"][label].as_str().unwrap_or_default().to_owned());
     }
     if path == "status.podIP" {
-        return Ok(place.address.to_string());
+        return Ok(sandbox.address.to_string());
     }
     let found = pod.pointer(&format!("/{}", path.replace('.', "/"))).and_then(Value::as_str);
     Ok(found.with_context(|| format!("the pod has no {path}"))?.to_owned())
 }
 
-/// `$(NAME)` becomes the variable's value; a name that is unknown stays as it is.
+/// Replaces each `$(NAME)` with the variable's value. Unknown names are left unchanged.
 fn expand(text: &str, variables: &[(String, String)]) -> String {
     variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("$({name})"), value))
 }
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_expanded_and_labels_that_are_missing_are_empty() {
+    fn expands_variables_and_treats_missing_labels_as_empty() {
         let pod = json!({"metadata": {"name": "weft-0", "labels": {"a.b/c": "here"}}});
         let from = |path: &str| json!({"fieldRef": {"fieldPath": path}});
         let container = json!({"env": [
@@ -151,7 +153,7 @@ mod tests {
             {"name": "GONE", "valueFrom": from("metadata.labels['zone']")},
             {"name": "BOTH", "value": "$(POD).$(HERE):$(NONE)"},
         ]});
-        let place = Place {
+        let sandbox = Place {
             network: String::new(),
             address: Ipv4Addr::LOCALHOST,
             volumes: Vec::new(),
@@ -159,9 +161,9 @@ mod tests {
             hosts: PathBuf::new(),
             log: PathBuf::new(),
         };
-        let found: BTreeMap<String, String> = variables(&pod, &container, &place).expect("known").into_iter().collect();
+        let found: BTreeMap<String, String> = variables(&pod, &container, &sandbox).expect("known").into_iter().collect();
         assert_eq!(found["BOTH"], "weft-0.here:$(NONE)");
         assert_eq!(found["GONE"], "");
-        assert!(field(&pod, &place, "spec.nodeName").is_err());
+        assert!(field(&pod, &sandbox, "spec.nodeName").is_err());
     }
 }

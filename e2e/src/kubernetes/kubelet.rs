@@ -1,4 +1,4 @@
-//! A stand-in for kubelets: machines with zones, whose pods are processes here.
+//! A stub kubelet. It registers one machine per zone, and runs their pods as local processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -18,30 +18,30 @@ use super::pod::Pod;
 use super::services::{self, Doors};
 use super::volumes;
 
-/// Between two looks at what the API wants.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Machines say that they live so often.
-const BEAT_EVERY: Duration = Duration::from_secs(10);
-/// A process that is killed is gone after this.
+/// The interval for polling the API server.
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(100);
+/// The interval between the machines' heartbeats.
+const BEAT_EVERY/*=>HEARTBEAT_INTERVAL*/: Duration = Duration::from_secs(10);
+/// The time allowed for killed processes to exit.
 const END_MAX: Duration = Duration::from_millis(500);
 /// The tag of the image of the next version.
 pub(super) const NEXT: &str = ":next";
 /// The zone of each machine.
 pub(super) const ZONES: [&str; 3] = ["east", "north", "west"];
 
-/// What all pods share.
+/// The state that all pods share.
 pub(super) struct Machines {
     pub(super) api: Api,
     pub(super) network: Network,
-    pub(super) folder: PathBuf,
-    /// What is in the image, and in the one of the next version.
+    pub(super) folder/*=>directory*/: PathBuf,
+    /// The programs in the current image and in the next version's.
     programs: [PathBuf; 2],
     /// The processes of running pods, by the pods' names.
     pub(super) processes: Mutex<BTreeMap<String, u32>>,
-    /// What should not have happened.
-    notes: Mutex<Vec<String>>,
-    /// The pods that run; their processes end with these tasks.
-    lives: tokio::sync::Mutex<JoinSet<()>>,
+    /// Unexpected errors, which fail the check.
+    notes/*=>errors*/: Mutex<Vec<String>>,
+    /// One task per running pod. Aborting it kills the pod's processes.
+    lives/*=>pod_tasks*/: tokio::sync::Mutex<JoinSet<()>>,
 }
 
 impl Machines {
@@ -57,27 +57,27 @@ impl Machines {
         Ok(self.programs[usize::from(image.ends_with(NEXT))].clone())
     }
 
-    /// Kills all pods, so that their folders can be removed.
+    /// Kills all pods, so that their directories can be removed.
     pub(super) async fn end(&self) {
         self.lives.lock().await.shutdown().await;
         sleep(END_MAX).await;
     }
 
-    pub(super) fn note(&self, what: String) {
-        eprintln!("{what}");
-        self.notes.lock().expect("nobody panics with it").push(what);
+    pub(super) fn note/*=>record_error*/(&self, message: String) {
+        eprintln!("{message}");
+        self.notes.lock().expect("no holder panics").push(message);
     }
 
-    /// What was noted since the last call.
-    pub(super) fn notes(&self) -> Vec<String> {
-        std::mem::take(&mut self.notes.lock().expect("nobody panics with it"))
+    /// Returns the errors recorded since the last call.
+    pub(super) fn notes/*=>take_errors*/(&self) -> Vec<String> {
+        std::mem::take(&mut self.notes.lock().expect("no holder panics"))
     }
 
-    /// Runs what the API wants, for ever.
+    /// Reconciles pods, volumes and Services with the API server, until the task is cancelled.
     pub(super) async fn run(self: Arc<Machines>) -> Result<()> {
         volumes::announce(&self).await?;
         let mut pods = BTreeMap::new();
-        let mut doors = Doors::default();
+        let mut proxies = Doors::default();
         let mut beat: Option<Instant> = None;
         loop {
             if beat.is_none_or(|beat| beat.elapsed() > BEAT_EVERY) {
@@ -86,13 +86,13 @@ impl Machines {
             }
             volumes::provide(&self).await?;
             self.follow(&mut pods).await?;
-            services::follow(&self, &mut doors).await?;
+            services::follow(&self, &mut proxies).await?;
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Registers the machines, and says that they are ready.
-    async fn beat(&self) -> Result<()> {
+    /// Registers the machines and reports them as ready.
+    async fn beat/*=>heartbeat*/(&self) -> Result<()> {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         for zone in ZONES {
             let name = format!("machine-{zone}");
@@ -111,10 +111,10 @@ impl Machines {
         Ok(())
     }
 
-    /// Starts pods that are new, and tells those that are deleted.
+    /// Starts new pods, and signals deleted ones with their grace period.
     async fn follow(self: &Arc<Machines>, known: &mut BTreeMap<String, watch::Sender<Option<u64>>>) -> Result<()> {
         let pods = self.api.list("/api/v1/pods").await?;
-        // Deleted without grace.
+        // A pod that is no longer listed was deleted without a grace period.
         let there: BTreeSet<&str> = pods.iter().filter_map(|pod| pod["metadata"]["uid"].as_str()).collect();
         for (_, doom) in known.iter().filter(|(id, doom)| !there.contains(id.as_str()) && doom.borrow().is_none()) {
             let _ = doom.send(Some(0));
@@ -130,15 +130,15 @@ impl Machines {
             if let Some(doom) = known.get(id) {
                 let fresh = left.is_some() && doom.borrow().is_none();
                 if fresh && doom.send(left).is_err() {
-                    // It had ended by itself.
+                    // The pod had already exited.
                     self.forget(&pod).await?;
                 }
                 continue;
             }
-            let (doom, told) = watch::channel(left);
+            let (doom, deletion) = watch::channel(left);
             known.insert(id.to_owned(), doom);
             let machines = self.clone();
-            let life = Pod::new(self.clone(), pod, told).live();
+            let life = Pod::new(self.clone(), pod, deletion).live();
             self.lives.lock().await.spawn(async move {
                 if let Err(error) = life.await {
                     machines.note(format!("{error:#}"));

@@ -1,16 +1,16 @@
-//! The Helm chart on a real Kubernetes API: installed, killed, rolled, grown, shrunk, a volume lost.
+//! The Helm chart on a real Kubernetes API: installation, crashes, rolling updates, scaling and a lost volume.
 //!
-//! API server, controllers and scheduler are Kubernetes' own. What runs pods is a stand-in: it starts the container's
-//! program as a process with the pod's files, variables, volumes, names and network.
+//! The API server, controllers and scheduler are the real ones. The kubelet is a stub that starts each container's
+//! program as a process, with the pod's files, environment, volumes, DNS names and network.
 
 mod api;
 pub(crate) mod chart;
 mod container;
 mod kubelet;
 mod network;
-mod offer;
-pub(crate) mod parts;
-mod plane;
+mod offer/*=>discovered_service*/;
+pub(crate) mod parts/*=>programs*/;
+mod plane/*=>control_plane*/;
 mod pod;
 mod probes;
 mod release;
@@ -38,25 +38,26 @@ use parts::Parts;
 use plane::Plane;
 use release::Release;
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Break {
     /// Two of three volumes are lost at once.
     Volumes,
 }
 
-/// What becomes of the cluster, in this order.
+/// The steps of the check, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Step {
-    /// Machines are drained: pods are evicted, as far as the disruption budget allows.
+    /// Machines are drained: pods are evicted as far as the disruption budget allows.
     Evict,
-    /// Another version, on one node first.
+    /// A rolling update to another version, starting with one node.
     Roll,
-    /// 3 nodes, 5, 3 by a rollback, 4 with a volume that was used before, and 3 by its scale alone.
+    /// Scaling from 3 nodes to 5, back to 3 by a rollback, to 4 with a reused volume, and to 3 with the scale
+    /// subresource.
     Scale,
     /// A node's process is killed.
     Kill,
-    /// Endpoints of a Service go and come, and the node that follows them dies.
+    /// A Service's endpoints are removed and added, and the node that watches them is killed.
     Services,
     /// A volume is lost.
     Volume,
@@ -67,22 +68,22 @@ enum Step {
 }
 
 impl Step {
-    /// No client may see an error by it (P10).
-    fn is_quiet(self) -> bool {
+    /// Returns whether clients must see no errors during this step (P10).
+    fn is_quiet/*=>is_graceful*/(self) -> bool {
         matches!(self, Step::Evict | Step::Roll | Step::Scale)
     }
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     frame: frame::Args<Break>,
-    /// These steps alone.
+    /// Runs only these steps.
     #[arg(long, value_enum)]
     only: Vec<Step>,
-    /// The `weft` of the next version; the one that `cargo xtask release` has made if not given, and where there is none the
-    /// same as the first.
+    /// The `weft` of the next version. Defaults to the one that `cargo xtask release` built, or else to the current
+    /// one.
     #[arg(long, value_name = "FILE")]
     next: Option<PathBuf>,
 }
@@ -106,18 +107,18 @@ async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
     };
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
     network::enter()?;
-    let mut folder = TempDir::with_prefix("weft-e2e-kubernetes-").context("make a folder for the cluster")?;
+    let mut folder = TempDir::with_prefix("weft-e2e-kubernetes-").context("create a directory for the cluster")?;
     if let Err(error) = on(&parts, &python, &folder, args, report).await {
         report.fail(format!("{error:#}"));
     }
     if args.frame.keep || !report.passed() {
         folder.disable_cleanup(true);
-        eprintln!("folders and logs stay in {}", folder.path().display());
+        eprintln!("directories and logs are kept in {}", folder.path().display());
     }
     Ok(())
 }
 
-async fn on(parts: &Parts, python: &Python, folder: &TempDir, args: &Args, report: &mut Report) -> Result<()> {
+async fn on/*=>run_with_control_plane*/(parts: &Parts, python: &Python, folder: &TempDir, args: &Args, report: &mut Report) -> Result<()> {
     let network = Network::open(folder.path()).await?;
     let mut plane = Plane::start(parts, folder.path()).await?;
     let next = next_version(args, report)?;
@@ -148,18 +149,18 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
     let release = Release::install(plane, machines, 3).await?;
     report.aim("install_s", seconds(began), READY_S_MAX);
     tokio::time::sleep(IDLE).await;
-    let pods: Vec<u32> = machines.processes.lock().expect("nobody panics with it").values().copied().collect();
+    let pods: Vec<u32> = machines.processes.lock().expect("no holder panics").values().copied().collect();
     report.aim("idle_memory_mib", largest_mib(&pods, "VmRSS")? as f64, IDLE_MIB_MAX as f64);
     release.test(release::NAME).await?;
     let zones = release.zones().await?;
-    report.check(zones == kubelet::ZONES, || format!("the nodes say that they are in the zones {zones:?}"));
+    report.check(zones == kubelet::ZONES, || format!("the nodes report the zones {zones:?}"));
     let servers = quiet::servers(python, &machines.folder, &GATEWAY.to_string())?;
     let offer = Offer::create(&plane.api, &servers).await?;
     let load = Load::start(std::slice::from_ref(&release.address)).await?;
     load.goes_on().await?;
 
     let steps = Step::value_variants().iter().filter(|step| args.only.is_empty() || args.only.contains(step));
-    let (quiet, rough): (Vec<Step>, Vec<Step>) = steps.partition(|step| step.is_quiet());
+    let (quiet, disruptive): (Vec<Step>, Vec<Step>) = steps.partition(|step| step.is_quiet());
     let client_sees = [release.ip().await?];
     if !quiet.is_empty() {
         quiet::load(python, &client_sees, None, report, async |report: &mut Report| {
@@ -171,7 +172,7 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
         })
         .await?;
     }
-    for step in rough {
+    for step in disruptive {
         let taken = async {
             if step != Step::Services {
                 return take(step, &release, args.frame.how).await;
@@ -181,7 +182,7 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
             callable(&client_sees, SERVICE, 1).await.context("an endpoint is gone")?;
             release.kill(&release.registry_leader().await?)?;
             offer.add(first).await?;
-            callable(&client_sees, SERVICE, 2).await.context("an endpoint has come while nobody followed them")?;
+            callable(&client_sees, SERVICE, 2).await.context("an endpoint was added while no node watched")?;
             release.wait_whole(3).await
         };
         timed(step, &load, report, taken).await?;
@@ -189,7 +190,7 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
     load.stop(report).await
 }
 
-/// Notes how long a step takes, and how long nothing could be published meanwhile.
+/// Runs a step, and records its duration and the longest gap in publishing.
 async fn timed(step: Step, load: &Load, report: &mut Report, taken: impl Future<Output = Result<()>>) -> Result<()> {
     let name = format!("{step:?}").to_lowercase();
     let began = Instant::now();
@@ -206,15 +207,15 @@ async fn timed(step: Step, load: &Load, report: &mut Report, taken: impl Future<
     Ok(())
 }
 
-/// One step; the cluster is whole after it.
-async fn take(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<()> {
+/// Runs one step, and waits until the cluster is healthy.
+async fn take/*=>run_step*/(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<()> {
     match step {
-        // What it needs is not the release's.
+        // The caller runs this step, because it needs more than the release.
         Step::Services => {}
         Step::Kill => release.kill("weft-1")?,
         Step::Evict => {
             let id = release.id("weft-0").await?;
-            // As `kubectl drain` does: the budget may not have seen yet that all are back.
+            // Retry as `kubectl drain` does, because the disruption budget may not yet reflect that all pods are back.
             release.until("weft-0 may be evicted", || async { release.evict("weft-0").await }).await?;
             let second = release.evict("weft-1").await;
             ensure!(second.is_err(), "two of three nodes were evicted at once");
@@ -230,7 +231,7 @@ async fn take(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<(
         Step::Scale => {
             release.upgrade(&["replicas=5"]).await?;
             release.wait_whole(5).await.context("grown to 5 nodes")?;
-            // The two that go have a majority of some shards: they hand over what they hold first.
+            // The two nodes that are removed form a majority of some shards, so they must move their replicas first.
             release.roll_back().await?;
             release.wait_whole(3).await.context("back to 3 nodes")?;
             release.scale(4).await?;
@@ -248,14 +249,14 @@ async fn take(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<(
     release.wait_whole(3).await
 }
 
-/// Since `began`, with one digit behind the point.
+/// Returns the seconds since `began`, rounded to one decimal.
 fn seconds(began: Instant) -> f64 {
     (began.elapsed().as_secs_f64() * 10.0).round() / 10.0
 }
 
 /// How long any one change may take.
 const CHANGE_MAX: Duration = Duration::from_secs(180);
-/// An installation is to be ready after so many seconds.
+/// The target for an installation to become ready, in seconds.
 const READY_S_MAX: f64 = 30.0;
-/// What is done in order is to stop publishing for so many milliseconds at most.
+/// The target for the longest gap in publishing during a graceful step, in milliseconds.
 const GAP_MS_MAX: f64 = 1_000.0;

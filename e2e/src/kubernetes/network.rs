@@ -1,7 +1,7 @@
-//! A network of this check's own: nothing of it is seen outside, and all of it goes with the process.
+//! A private network for this check. It is invisible outside, and disappears with the process.
 //!
-//! Pods have a network namespace each, on one bridge. Addresses of Services are this namespace's, where `services`
-//! listens on them. `/etc/hosts` is what DNS is in a Kubernetes cluster.
+//! Each pod has a network namespace, and all are on one bridge. Service addresses are local to the check's namespace,
+//! where `services` listens on them. `/etc/hosts` takes the place of cluster DNS.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
@@ -17,14 +17,14 @@ use anyhow::{Context, Result, bail};
 /// This side of the bridge.
 pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 98, 0, 1);
 const PODS: &str = "10.98.0.1/16";
-/// What Services get their addresses from.
+/// The address range for Services.
 pub(super) const SERVICES: &str = "10.97.0.0/24";
-/// Where pods find the API server: the first of these.
+/// The API server's address for pods: the first Service address.
 pub(super) const API_SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 97, 0, 1), 443);
-/// Says to this program that it is in namespaces of its own.
+/// The environment variable that is set in the process inside the namespaces.
 const INSIDE: &str = "WEFT_E2E_INSIDE";
 
-/// Starts this program anew in namespaces of its own, unless it is there. All processes in them end with it.
+/// Re-executes this program in new namespaces, unless it is already in them. All processes in them exit with it.
 ///
 /// # Errors
 /// The system does not allow it, or has no `unshare`.
@@ -38,7 +38,7 @@ pub(super) fn enter() -> Result<()> {
     Err(command.exec()).context("start unshare")
 }
 
-/// Whether this process may make namespaces and has the programs for them.
+/// Fails unless this process may create namespaces and has the programs for that.
 pub(super) fn possible() -> Result<()> {
     let tried = Command::new("unshare").args(["--net", "--mount", "--pid", "--fork", "ip", "link"]).output();
     match tried {
@@ -48,7 +48,7 @@ pub(super) fn possible() -> Result<()> {
     }
 }
 
-/// The bridge and the names.
+/// The bridge and name resolution.
 pub(super) struct Network {
     /// Bound over `/etc/hosts` here and in pods.
     pub(super) hosts: PathBuf,
@@ -82,14 +82,15 @@ impl Network {
         Ok(network)
     }
 
-    /// Makes the names that resolve these: lines of `/etc/hosts`.
-    pub(super) fn tell(&self, lines: &str) -> Result<()> {
-        let mut names = self.names.lock().expect("nobody panics with it");
+    /// Replaces the resolvable names with these lines of `/etc/hosts`.
+    pub(super) fn tell/*=>set_hosts*/(&self, lines: &str) -> Result<()> {
+        let mut names = self.names.lock().expect("no holder panics");
         let text = format!("127.0.0.1 localhost\n{lines}");
         if names.text.trim_end() == text.trim_end() {
             return Ok(());
         }
-        // In place, since it is bound in pods, and never shorter, so that no reader finds half a line.
+        // Write in place, because pods have the file bind-mounted. Never shorten it, so that no reader finds half a
+        // line.
         let text = format!("{text:\n<width$}", width = names.text.len());
         names.file.seek(SeekFrom::Start(0))?;
         names.file.write_all(text.as_bytes()).context("write the names")?;
@@ -97,7 +98,7 @@ impl Network {
         Ok(())
     }
 
-    /// Makes the network of a pod; returns its name and the pod's address.
+    /// Creates a pod's network namespace. Returns its name and the pod's address.
     pub(super) async fn add(&self) -> Result<(String, Ipv4Addr)> {
         let number = self.pods.fetch_add(1, Ordering::Relaxed);
         let [high, low] = number.to_be_bytes();

@@ -1,4 +1,4 @@
-//! A Service of Kubernetes that Weft takes over: nobody registers its instances.
+//! A Kubernetes Service whose instances Weft discovers, without any registration.
 
 use anyhow::{Context, Result, ensure};
 use http::Method;
@@ -8,13 +8,13 @@ use super::api::Api;
 use crate::grpc::SERVICE;
 use crate::python::Server;
 
-/// Where application teams have their Services, apart from Weft's own.
+/// An application namespace, separate from Weft's own.
 const NAMESPACE: &str = "shop";
 const NAME: &str = "echo";
 
-/// The Service and its endpoints. What runs pods here has no image but Weft's, so the endpoints are written by hand, as Kubernetes
-/// allows for programs outside of it.
-pub(super) struct Offer<'a> {
+/// The Service and its endpoints. The stub kubelet can run only Weft's image, so the check creates the EndpointSlices
+/// itself, as Kubernetes allows for external programs.
+pub(super) struct Offer/*=>DiscoveredService*/<'a> {
     api: &'a Api,
 }
 
@@ -36,7 +36,8 @@ impl Offer<'_> {
         Ok(offer)
     }
 
-    /// One more endpoint: a slice of its own, since the programs have one address and differ by their ports.
+    /// Adds an endpoint. Each needs its own slice, because the programs share an IP address and differ only in their
+    /// ports.
     pub(super) async fn add(&self, server: &Server) -> Result<()> {
         let (ip, port) = server.address.rsplit_once(':').context("host:port")?;
         let slice = json!({
@@ -50,8 +51,8 @@ impl Offer<'_> {
         Ok(())
     }
 
-    /// An endpoint less, as when its pod is gone.
-    pub(super) async fn take(&self, server: &Server) -> Result<()> {
+    /// Removes an endpoint, as if its pod had been deleted.
+    pub(super) async fn take/*=>remove*/(&self, server: &Server) -> Result<()> {
         let port = server.address.rsplit_once(':').context("host:port")?.1;
         self.api.delete(&format!("{}/{NAME}-{port}", slices()), &json!({})).await
     }

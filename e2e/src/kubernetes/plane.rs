@@ -23,17 +23,17 @@ const CONTROLLERS: &str = "disruption-controller,endpointslice-controller,garbag
     persistentvolumeclaim-protection-controller,pod-garbage-collector-controller,\
     root-ca-certificate-publisher-controller,serviceaccount-controller,statefulset-controller";
 
-/// Its processes end with it.
-pub(super) struct Plane {
+/// The control plane's processes. Dropping it kills them.
+pub(super) struct Plane/*=>ControlPlane*/ {
     pub(super) api: Api,
     helm: PathBuf,
     kubeconfig: PathBuf,
-    folder: PathBuf,
+    folder/*=>directory*/: PathBuf,
     processes: Vec<(&'static str, Child)>,
 }
 
 impl Plane {
-    /// Starts all parts, in a network of their own, with their logs in `folder`.
+    /// Starts all components in the check's network namespace, with their logs in `directory`.
     pub(super) async fn start(parts: &Parts, folder: &Path) -> Result<Plane> {
         let folder = folder.join("plane");
         fs::create_dir(&folder)?;
@@ -41,7 +41,7 @@ impl Plane {
         weft(&["ca", "init", "--dir", &at(""), "--cluster", "kubernetes"])?;
         let service = API_SERVICE.ip().to_string();
         weft(&["ca", "issue", "server", "--dir", &at(""), "--ip", "127.0.0.1", "--ip", &service])?;
-        let accounts = rcgen::KeyPair::generate().context("make a key for service accounts")?;
+        let accounts = rcgen::KeyPair::generate().context("create a key for service accounts")?;
         fs::write(folder.join("accounts.key"), accounts.serialize_pem())?;
         fs::write(folder.join("accounts.pub"), accounts.public_key_pem())?;
         fs::write(folder.join("tokens.csv"), format!("{TOKEN},administrator,1,system:masters\n"))?;
@@ -52,7 +52,7 @@ impl Plane {
         let api = Api::new(address, &folder.join("ca.pem"), TOKEN)?;
         let mut plane = Plane { api, helm: parts.helm.clone(), kubeconfig, folder, processes: Vec::new() };
         let tokens = plane.path("tokens.csv");
-        // In memory: the disk is for the nodes.
+        // Keep etcd's data in memory, so that it does not compete with the nodes for the disk.
         plane.run("etcd", &parts.etcd, &["--data-dir=/run/etcd", "--log-level=warn"])?;
         let cert = plane.path("server.pem");
         let key = plane.path("server.key");
@@ -75,7 +75,7 @@ impl Plane {
         plane.wait_ready().await?;
         let kubeconfig = format!("--kubeconfig={}", plane.kubeconfig.display());
         let of_both = [kubeconfig.as_str(), "--leader-elect=false", "--bind-address=127.0.0.1"];
-        // Pods are told whom to trust at the API server's address.
+        // `--root-ca-file` gives pods the API server's CA.
         let controllers = format!("--controllers={CONTROLLERS}");
         let root = format!("--root-ca-file={}", plane.path("ca.pem"));
         plane.run("kube-controller-manager", &parts.controllers, &[&of_both[..], &[&controllers, &root]].concat())?;
@@ -105,7 +105,7 @@ impl Plane {
         Ok(())
     }
 
-    /// An error if a part has ended.
+    /// Fails if a component has exited.
     pub(super) fn check_alive(&mut self) -> Result<()> {
         for (name, process) in &mut self.processes {
             if let Some(status) = process.try_wait()? {
@@ -115,13 +115,13 @@ impl Plane {
         Ok(())
     }
 
-    /// Runs `helm`; returns what it printed.
+    /// Runs `helm` and returns its stdout.
     ///
     /// # Errors
-    /// With what it said if it fails.
+    /// It fails. The error contains its stderr.
     pub(super) async fn helm(&self, args: &[&str]) -> Result<String> {
         let mut command = tokio::process::Command::new(&self.helm);
-        // Nothing of it stays on this machine.
+        // Keep Helm's state out of the user's home directory.
         let home = self.folder.join("helm");
         command.args(args).env("KUBECONFIG", &self.kubeconfig).env("HELM_CACHE_HOME", &home);
         command.env("HELM_CONFIG_HOME", &home).env("HELM_DATA_HOME", &home).kill_on_drop(true);
@@ -142,7 +142,7 @@ impl Drop for Plane {
     }
 }
 
-/// How helm and the parts find the API server.
+/// Returns the kubeconfig for Helm and the components.
 fn config(ca: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "e2e",

@@ -1,4 +1,4 @@
-//! The life of one pod: its volumes, its containers, its probes, its end.
+//! The lifecycle of one pod: mounts its volumes, runs its containers and probes, and terminates it.
 
 use std::future::pending;
 use std::net::IpAddr;
@@ -17,24 +17,24 @@ use super::kubelet::Machines;
 use super::probes::{self, Found};
 use super::volumes;
 
-/// Between two tries of what fails: a real kubelet waits 10 s and longer.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// A probe may tell so much before it is heard.
-const FOUND_MAX: usize = 16;
+/// The delay before a failed mount or container is retried. A real kubelet backs off for 10 s or more.
+const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_secs(1);
+/// The capacity of the channel from a container's probes to its pod.
+const FOUND_MAX/*=>PROBE_EVENTS_MAX*/: usize = 16;
 
-/// One pod that was bound to a machine.
+/// A pod that the scheduler has bound to a machine.
 pub(super) struct Pod {
     machines: Arc<Machines>,
-    /// As it was bound.
+    /// The Pod object at the time of binding.
     object: Value,
     path: String,
-    /// The seconds that are left to it, once it is to end.
-    doom: watch::Receiver<Option<u64>>,
+    /// The grace period in seconds, once the pod is being deleted.
+    doom/*=>termination*/: watch::Receiver<Option<u64>>,
     state: State,
 }
 
-/// What its status says.
-struct State {
+/// The values reported in the pod's status.
+struct State/*=>PodStatus*/ {
     address: Option<IpAddr>,
     phase: &'static str,
     initialized: bool,
@@ -44,15 +44,15 @@ struct State {
     exit: Option<i32>,
 }
 
-/// How a container came to its end.
-enum End {
+/// Why a container stopped.
+enum End/*=>ContainerExit*/ {
     Exited(i32),
-    /// It was told to, with its pod.
-    Doomed,
+    /// It was stopped because its pod is being deleted.
+    Doomed/*=>Terminated*/,
 }
 
 impl Pod {
-    pub(super) fn new(machines: Arc<Machines>, object: Value, doom: watch::Receiver<Option<u64>>) -> Pod {
+    pub(super) fn new(machines: Arc<Machines>, object: Value, termination: watch::Receiver<Option<u64>>) -> Pod {
         let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
         let path = format!("/api/v1/namespaces/{}/pods/{}", text("namespace"), text("name"));
         let state = State {
@@ -64,41 +64,41 @@ impl Pod {
             restarts: 0,
             exit: None,
         };
-        Pod { machines, object, path, doom, state }
+        Pod { machines, object, path, doom: termination, state }
     }
 
-    /// Runs it until it has ended by itself, or was deleted and has ended.
-    pub(super) async fn live(mut self) -> Result<()> {
+    /// Runs the pod until it completes or is deleted, then removes its network.
+    pub(super) async fn live/*=>run_to_completion*/(mut self) -> Result<()> {
         let machines = self.machines.clone();
         let name = self.name().to_owned();
         let (network, address) = machines.network.add().await?;
         self.state.address = Some(address.into());
-        let folder = machines.folder.join("pods").join(&network);
+        let directory = machines.folder.join("pods").join(&network);
         let log = machines.folder.join(format!("{name}.log"));
         let hosts = machines.network.hosts.clone();
-        let mut place = Place { network, address, volumes: Vec::new(), folder, hosts, log };
-        let ended = self.run(&mut place).await;
-        machines.processes.lock().expect("nobody panics with it").remove(&name);
+        let mut sandbox = Place { network, address, volumes: Vec::new(), folder: directory, hosts, log };
+        let result = self.run(&mut sandbox).await;
+        machines.processes.lock().expect("no holder panics").remove(&name);
         if self.doom.borrow().is_some() {
             self.state.ready = false;
             self.tell().await?;
             let uid = &self.object["metadata"]["uid"];
-            let gone = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
-            machines.api.delete(&self.path, &gone).await?;
+            let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
+            machines.api.delete(&self.path, &options).await?;
         }
-        // Peers get the last packets of its connections first.
+        // Give peers time to receive the last packets of the pod's connections.
         sleep(AGAIN_AFTER).await;
-        machines.network.remove(&place.network).await?;
-        ended.with_context(|| format!("the pod {name}"))
+        machines.network.remove(&sandbox.network).await?;
+        result.with_context(|| format!("the pod {name}"))
     }
 
     fn name(&self) -> &str {
         self.object["metadata"]["name"].as_str().unwrap_or_default()
     }
 
-    async fn run(&mut self, place: &mut Place) -> Result<()> {
+    async fn run(&mut self, sandbox: &mut Place) -> Result<()> {
         self.tell().await?;
-        while let Err(missing) = volumes::mount(&self.machines, &self.object, place).await {
+        while let Err(missing) = volumes::mount(&self.machines, &self.object, sandbox).await {
             eprintln!("{} waits: {missing:#}", self.name());
             if self.doomed_within(AGAIN_AFTER).await {
                 return Ok(());
@@ -106,7 +106,7 @@ impl Pod {
         }
         let spec = self.object["spec"].clone();
         for container in spec["initContainers"].as_array().into_iter().flatten() {
-            while let End::Exited(code) = self.container(container, place, false).await? {
+            while let End::Exited(code) = self.container(container, sandbox, false).await? {
                 if code == 0 {
                     break;
                 }
@@ -120,21 +120,21 @@ impl Pod {
             }
         }
         let containers = spec["containers"].as_array().context("a pod has containers")?;
-        ensure!(containers.len() == 1, "pods of one container are known here");
+        ensure!(containers.len() == 1, "only pods with one container are supported");
         self.state.initialized = true;
         loop {
             self.state.phase = "Running";
-            let code = match self.container(&containers[0], place, true).await? {
+            let code = match self.container(&containers[0], sandbox, true).await? {
                 End::Doomed => return Ok(()),
                 End::Exited(code) => code,
             };
             (self.state.started, self.state.ready, self.state.exit) = (false, false, Some(code));
-            let again = spec["restartPolicy"] == "Always" || (spec["restartPolicy"] == "OnFailure" && code != 0);
-            if !again {
+            let restarts = spec["restartPolicy"] == "Always" || (spec["restartPolicy"] == "OnFailure" && code != 0);
+            if !restarts {
                 self.state.phase = if code == 0 { "Succeeded" } else { "Failed" };
                 return self.tell().await;
             }
-            eprintln!("{} has ended with {code} and starts again", self.name());
+            eprintln!("{} exited with {code} and is being restarted", self.name());
             self.state.restarts += 1;
             self.tell().await?;
             if self.doomed_within(AGAIN_AFTER).await {
@@ -143,32 +143,32 @@ impl Pod {
         }
     }
 
-    /// Runs a container to its end; one that stays is probed and told of.
-    async fn container(&mut self, container: &Value, place: &Place, stays: bool) -> Result<End> {
+    /// Runs a container until it stops. The main container is also probed, and its state is reported.
+    async fn container/*=>run_container*/(&mut self, container: &Value, sandbox: &Place, is_main: bool) -> Result<End> {
         let program = self.machines.program(container)?;
-        let mut process = container::start(&self.object, container, place, &program)?;
+        let mut process = container::start(&self.object, container, sandbox, &program)?;
         self.state.exit = None;
-        let (tell, mut found) = mpsc::channel(FOUND_MAX);
+        let (sender, mut events) = mpsc::channel(FOUND_MAX);
         let mut probing = None;
-        if stays {
-            let id = process.id().context("it has just started")?;
-            self.machines.processes.lock().expect("nobody panics with it").insert(self.name().to_owned(), id);
+        if is_main {
+            let id = process.id().context("the container has no process ID")?;
+            self.machines.processes.lock().expect("no holder panics").insert(self.name().to_owned(), id);
             self.tell().await?;
-            probing = Some(tokio::spawn(probes::run(container.clone(), place.address.into(), tell.clone())));
+            probing = Some(tokio::spawn(probes::run(container.clone(), sandbox.address.into(), sender.clone())));
         }
         let end = loop {
             tokio::select! {
-                ended = process.wait() => break End::Exited(ended?.code().unwrap_or(137)),
-                left = doomed(&mut self.doom) => {
+                status = process.wait() => break End::Exited(status?.code().unwrap_or(137)),
+                grace_seconds = doomed(&mut self.doom) => {
                     let hook = &container["lifecycle"]["preStop"]["exec"]["command"];
                     let hook = match hook {
                         Value::Null => None,
-                        command => Some(container::execute(&self.object, container, command, place, &program)?),
+                        command => Some(container::execute(&self.object, container, command, sandbox, &program)?),
                     };
-                    self.stop(&mut process, hook, left).await?;
+                    self.stop(&mut process, hook, grace_seconds).await?;
                     break End::Doomed;
                 }
-                Some(found) = found.recv() => match found {
+                Some(event) = events.recv() => match event {
                     Found::Started => {
                         self.state.started = true;
                         self.tell().await?;
@@ -178,7 +178,7 @@ impl Pod {
                         self.tell().await?;
                     }
                     Found::Dead => {
-                        self.machines.note(format!("{} did not answer its probes and was stopped", self.name()));
+                        self.machines.note(format!("{} failed its probes and was killed", self.name()));
                         process.start_kill()?;
                     }
                 },
@@ -190,18 +190,18 @@ impl Pod {
         Ok(end)
     }
 
-    /// The preStop hook, SIGTERM, and SIGKILL when its time is over.
+    /// Runs the preStop hook, sends SIGTERM, and sends SIGKILL when the grace period of `seconds` has passed.
     async fn stop(&mut self, process: &mut Child, hook: Option<Child>, seconds: u64) -> Result<()> {
         let deadline = Instant::now() + Duration::from_secs(seconds);
         if let Some(mut hook) = hook.filter(|_| seconds > 0) {
             let hooked = async {
                 tokio::select! {
-                    ended = hook.wait() => ended,
-                    ended = process.wait() => ended,
+                    exit = hook.wait() => exit,
+                    exit = process.wait() => exit,
                 }
             };
-            let ended = timeout_at(deadline, hooked).await.ok().transpose()?;
-            if !ended.is_some_and(|status| status.success()) {
+            let exit = timeout_at(deadline, hooked).await.ok().transpose()?;
+            if !exit.is_some_and(|status| status.success()) {
                 eprintln!("FailedPreStopHook: {}", self.name());
             }
         }
@@ -209,25 +209,25 @@ impl Pod {
             kill_process(pid, Signal::TERM)?;
         }
         match timeout_at(deadline, process.wait()).await {
-            Ok(ended) => self.state.exit = ended?.code(),
+            Ok(exit) => self.state.exit = exit?.code(),
             Err(_) => {
                 if seconds > 0 {
-                    self.machines.note(format!("{} still ran after {seconds} s and was killed", self.name()));
+                    self.machines.note(format!("{} was still running after {seconds} s and was killed", self.name()));
                 }
                 process.kill().await?;
             }
         }
         if let Some(code) = self.state.exit.filter(|code| *code != 0) {
-            self.machines.note(format!("{} was told to stop and ended with {code}", self.name()));
+            self.machines.note(format!("{} was terminated and exited with {code}", self.name()));
         }
         Ok(())
     }
 
-    async fn doomed_within(&mut self, time: Duration) -> bool {
+    async fn doomed_within/*=>is_terminated_within*/(&mut self, time: Duration) -> bool {
         timeout_at(Instant::now() + time, doomed(&mut self.doom)).await.is_ok()
     }
 
-    async fn tell(&self) -> Result<()> {
+    async fn tell/*=>report_status*/(&self) -> Result<()> {
         let State { address, phase, initialized, started, ready, restarts, exit } = &self.state;
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let condition = |kind: &str, holds: bool| {
@@ -246,7 +246,7 @@ impl Pod {
             })
         });
         let address = address.map(|address| address.to_string());
-        // A pod that comes after this one has its name, and another id.
+        // A replacement pod has the same name. The UID keeps this update from applying to it.
         let uid = &self.object["metadata"]["uid"];
         let status = json!({"metadata": {"uid": uid}, "status": {
             "phase": phase, "podIP": address, "podIPs": [{"ip": address}], "hostIP": super::network::GATEWAY,
@@ -260,10 +260,10 @@ impl Pod {
     }
 }
 
-/// Resolves when the pod is to end, with the seconds that it has.
-async fn doomed(doom: &mut watch::Receiver<Option<u64>>) -> u64 {
-    match doom.wait_for(Option::is_some).await.map(|left| *left) {
-        Ok(Some(left)) => left,
+/// Resolves to the grace period in seconds when the pod is being deleted.
+async fn doomed/*=>wait_for_termination*/(termination: &mut watch::Receiver<Option<u64>>) -> u64 {
+    match termination.wait_for(Option::is_some).await.map(|seconds| *seconds) {
+        Ok(Some(seconds)) => seconds,
         _ => pending().await,
     }
 }

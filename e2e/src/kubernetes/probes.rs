@@ -1,4 +1,4 @@
-//! A container's probes, by HTTP.
+//! A container's HTTP startup, readiness and liveness probes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-/// What probes find out.
+/// A state change detected by the probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum Found/*=>ProbeEvent*/ {
     Started,
     Ready(bool),
-    /// The liveness or the startup probe has failed as often as it may.
+    /// The liveness or startup probe has reached its failure threshold.
     Dead,
 }
 
@@ -27,8 +27,8 @@ struct Probe {
     failures_max: u64,
 }
 
-/// Tells what changes, until nobody listens.
-pub(super) async fn run(container: Value, address: IpAddr, found: mpsc::Sender<Found>) -> Result<()> {
+/// Runs the container's probes and sends each state change, until the receiver is dropped.
+pub(super) async fn run(container: Value, address: IpAddr, events: mpsc::Sender<Found>) -> Result<()> {
     let probe = |key: &str| Probe::new(&container, key, address);
     let startup = probe("startupProbe")?;
     let liveness = probe("livenessProbe")?;
@@ -38,22 +38,22 @@ pub(super) async fn run(container: Value, address: IpAddr, found: mpsc::Sender<F
         while !startup.passes().await {
             failures += 1;
             if failures >= startup.failures_max {
-                return Ok(found.send(Found::Dead).await?);
+                return Ok(events.send(Found::Dead).await?);
             }
             sleep(startup.period).await;
         }
     }
-    found.send(Found::Started).await?;
+    events.send(Found::Started).await?;
     let ready = async {
-        let Some(readiness) = readiness else { return Ok(found.send(Found::Ready(true)).await?) };
+        let Some(readiness) = readiness else { return Ok(events.send(Found::Ready(true)).await?) };
         let mut ready = false;
         let mut failures = 0;
         loop {
             failures = if readiness.passes().await { 0 } else { failures + 1 };
-            let now = if ready { failures < readiness.failures_max } else { failures == 0 };
-            if now != ready {
-                ready = now;
-                found.send(Found::Ready(ready)).await?;
+            let is_ready = if ready { failures < readiness.failures_max } else { failures == 0 };
+            if is_ready != ready {
+                ready = is_ready;
+                events.send(Found::Ready(ready)).await?;
             }
             sleep(readiness.period).await;
         }
@@ -65,21 +65,21 @@ pub(super) async fn run(container: Value, address: IpAddr, found: mpsc::Sender<F
             sleep(liveness.period).await;
             failures = if liveness.passes().await { 0 } else { failures + 1 };
         }
-        anyhow::Ok(found.send(Found::Dead).await?)
+        anyhow::Ok(events.send(Found::Dead).await?)
     };
     let (ready, alive): (Result<()>, _) = tokio::join!(ready, alive);
     ready.and(alive)
 }
 
 impl Probe {
-    /// `None`: the container has none of this kind.
+    /// Returns `None` if the container has no probe under `key`.
     fn new(container: &Value, key: &str, address: IpAddr) -> Result<Option<Probe>> {
         let probe = &container[key];
         if probe.is_null() {
             return Ok(None);
         }
         let get = &probe["httpGet"];
-        ensure!(get.is_object(), "{key}: only httpGet is known here");
+        ensure!(get.is_object(), "{key}: only httpGet is supported");
         let ports = container["ports"].as_array().into_iter().flatten();
         let named = ports.clone().find(|port| port["name"] == get["port"]).map(|port| &port["containerPort"]);
         let port = named.unwrap_or(&get["port"]).as_u64().with_context(|| format!("{key}: no such port"))?;
@@ -97,12 +97,12 @@ impl Probe {
         matches!(timeout(self.timeout, self.ask()).await, Ok(Ok(true)))
     }
 
-    async fn ask(&self) -> Result<bool> {
+    async fn ask/*=>request*/(&self) -> Result<bool> {
         let mut stream = TcpStream::connect(self.address).await?;
         let request = format!("GET {} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", self.path, self.address);
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok(answer.starts_with("HTTP/1.1 2") || answer.starts_with("HTTP/1.1 3"))
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response.starts_with("HTTP/1.1 2") || response.starts_with("HTTP/1.1 3"))
     }
 }

@@ -1,4 +1,4 @@
-//! The chart's release: what an operator does with it, and what is seen of it.
+//! Operator actions on the chart's Helm release, and queries of its state.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +12,21 @@ use super::kubelet::Machines;
 use super::plane::Plane;
 use super::{CHANGE_MAX, chart};
 
-/// The release's name, and its first part in names of pods.
+/// The release's name, which is also the prefix of its pod names.
 pub(super) const NAME: &str = "weft";
 const NAMESPACE: &str = "bus";
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(200);
 
 pub(super) struct Release<'a> {
     plane: &'a Plane,
     machines: &'a Machines,
     chart: String,
-    /// Where clients connect: the Service.
+    /// The address of the Service that clients connect to.
     pub(super) address: String,
 }
 
 impl<'a> Release<'a> {
-    /// Installs the chart with so many nodes, and waits until all are ready.
+    /// Installs the chart with `replicas` nodes, and waits until all are ready.
     pub(super) async fn install(plane: &'a Plane, machines: &'a Machines, replicas: usize) -> Result<Release<'a>> {
         let chart = chart::folder()?.display().to_string();
         let address = format!("{NAME}.{NAMESPACE}.svc:7400");
@@ -44,48 +44,48 @@ impl<'a> Release<'a> {
         self.plane.helm(&[&["install", name, &self.chart, "--values", &file], &common[..]].concat()).await.map(drop)
     }
 
-    /// `helm test`: all is well.
+    /// Runs `helm test`, which must pass.
     pub(super) async fn test(&self, name: &str) -> Result<()> {
         self.plane.helm(&["test", name, "--namespace", NAMESPACE]).await.map(drop)
     }
 
-    /// `helm uninstall`, until all pods are gone.
+    /// Runs `helm uninstall`, and waits until the release's pods are gone.
     async fn uninstall(&self, name: &str) -> Result<()> {
         self.plane.helm(&["uninstall", name, "--namespace", NAMESPACE, "--wait"]).await?;
         let path = format!("/api/v1/namespaces/{NAMESPACE}/pods");
         let selected = |pod: &Value| pod["metadata"]["labels"]["app.kubernetes.io/instance"] == name;
-        self.until("its pods are gone", || async {
+        self.until("the release's pods are gone", || async {
             let left = self.plane.api.list(&path).await?.iter().filter(|pod| selected(pod)).count();
-            ensure!(left == 0, "{left} are left");
+            ensure!(left == 0, "{left} pods remain");
             Ok(())
         })
         .await
     }
 
-    /// The same release once more: volumes and CA have stayed.
+    /// Uninstalls and installs the release. Its volumes and CA are retained in between.
     pub(super) async fn reinstall(&self) -> Result<()> {
         self.uninstall(NAME).await?;
         self.install_as(NAME, &values(3)).await
     }
 
-    /// A second release beside it, with all options; it goes again.
+    /// Installs, tests and uninstalls a second release that has all options enabled.
     pub(super) async fn install_other(&self) -> Result<()> {
         self.install_as("other", &chart::options()).await?;
         self.test("other").await?;
         self.uninstall("other").await
     }
 
-    /// An installation says which Secret is missing that it is told of. Nothing is installed.
-    pub(super) async fn tell_missing(&self) -> Result<()> {
+    /// Checks with a dry run that an installation names the one configured Secret that does not exist.
+    pub(super) async fn tell_missing/*=>check_missing_secret_notice*/(&self) -> Result<()> {
         let set = format!("certificates.caSecret=nowhere,tls.secretName={NAME}-ca");
-        let asked = ["install", "lacking", &self.chart, "--namespace", NAMESPACE, "--dry-run=server", "--set", &set];
-        let said = self.plane.helm(&asked).await?;
-        let missing: Vec<&str> = said.lines().filter(|line| line.contains("is not there yet")).collect();
-        ensure!(missing.len() == 1 && missing[0].contains("Secret nowhere"), "it says {missing:?}");
+        let arguments = ["install", "lacking", &self.chart, "--namespace", NAMESPACE, "--dry-run=server", "--set", &set];
+        let output = self.plane.helm(&arguments).await?;
+        let missing: Vec<&str> = output.lines().filter(|line| line.contains("is not there yet")).collect();
+        ensure!(missing.len() == 1 && missing[0].contains("Secret nowhere"), "unexpected notices about missing Secrets: {missing:?}");
         Ok(())
     }
 
-    /// `helm upgrade` with these values, all others kept.
+    /// Runs `helm upgrade`, setting `values` and reusing all others.
     pub(super) async fn upgrade(&self, values: &[&str]) -> Result<()> {
         let mut args = vec!["upgrade", NAME, &self.chart, "--namespace", NAMESPACE, "--reuse-values"];
         for value in values {
@@ -94,60 +94,60 @@ impl<'a> Release<'a> {
         self.plane.helm(&args).await.map(drop)
     }
 
-    /// `helm rollback`: as it was before the last upgrade.
+    /// Runs `helm rollback` to undo the last upgrade.
     pub(super) async fn roll_back(&self) -> Result<()> {
         self.plane.helm(&["rollback", NAME, "--namespace", NAMESPACE]).await.map(drop)
     }
 
-    /// `kubectl scale`.
+    /// Scales the StatefulSet, as `kubectl scale` does.
     pub(super) async fn scale(&self, replicas: usize) -> Result<()> {
         let found = self.plane.api.patch(&set_path(), &json!({"spec": {"replicas": replicas}})).await?;
         ensure!(found, "there is no StatefulSet");
         Ok(())
     }
 
-    /// Where clients outside of pods connect: the Service by its address, which every program can look up.
+    /// Returns the Service's cluster IP and port, for clients outside pods, which cannot resolve its name.
     pub(super) async fn ip(&self) -> Result<String> {
         let service = self.plane.api.get(&format!("/api/v1/namespaces/{NAMESPACE}/services/{NAME}")).await?;
-        let service = service.context("the Service is there")?;
-        Ok(format!("{}:7400", service["spec"]["clusterIP"].as_str().context("it has an address")?))
+        let service = service.context("the Service does not exist")?;
+        Ok(format!("{}:7400", service["spec"]["clusterIP"].as_str().context("the Service has no cluster IP")?))
     }
 
-    /// The node that leads the registry.
+    /// Returns the name of the registry leader.
     pub(super) async fn registry_leader(&self) -> Result<String> {
         let client = Client::connect([&self.address]).await?;
         Ok(client.cluster().status().await?.registry_leader)
     }
 
-    /// Asks for a pod to go, as `kubectl drain` does.
+    /// Evicts a pod, as `kubectl drain` does.
     ///
     /// # Errors
-    /// The disruption budget does not allow it now.
+    /// The disruption budget currently forbids the eviction.
     pub(super) async fn evict(&self, pod: &str) -> Result<()> {
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
         let path = format!("{}/eviction", pod_path(pod));
         match self.plane.api.ask(Method::POST, &path, Some(&eviction)).await? {
             (200..300, _) => Ok(()),
-            (status, answer) => bail!("{pod} is not evicted: {status} {}", answer["message"]),
+            (status, response) => bail!("{pod} was not evicted: {status} {}", response["message"]),
         }
     }
 
-    /// A pod's id: another pod of its name has another.
+    /// Returns a pod's UID, which distinguishes it from a replacement with the same name.
     pub(super) async fn id(&self, pod: &str) -> Result<Value> {
         let found = self.plane.api.get(&pod_path(pod)).await?;
         Ok(found.with_context(|| format!("there is no pod {pod}"))?["metadata"]["uid"].take())
     }
 
-    /// Waits until another pod has taken the place of the one with this id.
+    /// Waits until the pod with UID `id` has been replaced.
     pub(super) async fn wait_replaced(&self, pod: &str, id: &Value) -> Result<()> {
         self.until("the pod is replaced", || async {
-            ensure!(self.id(pod).await? != *id, "{pod} is the same");
+            ensure!(self.id(pod).await? != *id, "{pod} has the same UID");
             Ok(())
         })
         .await
     }
 
-    /// The zones that the nodes name, by the order of the nodes' zones.
+    /// Returns the zones of all members, sorted.
     pub(super) async fn zones(&self) -> Result<Vec<String>> {
         let client = Client::connect([&self.address]).await?;
         let mut zones: Vec<String> = client.cluster().members().await?.into_iter().map(|node| node.zone).collect();
@@ -155,15 +155,15 @@ impl<'a> Release<'a> {
         Ok(zones)
     }
 
-    /// kill -9 of a node's process.
+    /// Sends SIGKILL to a pod's process.
     pub(super) fn kill(&self, pod: &str) -> Result<()> {
-        let processes = self.machines.processes.lock().expect("nobody panics with it");
-        let id = processes.get(pod).copied().with_context(|| format!("{pod} runs"))?;
-        let id = i32::try_from(id).ok().and_then(Pid::from_raw).context("its id")?;
+        let processes = self.machines.processes.lock().expect("no holder panics");
+        let id = processes.get(pod).copied().with_context(|| format!("{pod} is not running"))?;
+        let id = i32::try_from(id).ok().and_then(Pid::from_raw).context("invalid process ID")?;
         Ok(kill_process(id, Signal::KILL)?)
     }
 
-    /// Deletes the claims of these pods, and the pods without grace.
+    /// Deletes the pods' volume claims, force-deletes the pods, and waits for their replacements.
     pub(super) async fn lose_volumes(&self, pods: &[&str]) -> Result<()> {
         let api = &self.plane.api;
         for pod in pods {
@@ -181,12 +181,12 @@ impl<'a> Release<'a> {
         Ok(())
     }
 
-    /// Waits until so many pods are of the newest revision, and ready.
+    /// Waits until `count` pods have the newest revision and all pods are ready.
     pub(super) async fn wait_rolled(&self, count: usize) -> Result<()> {
-        self.until("the pods are of the newest revision", || async {
+        self.until("the pods have the newest revision", || async {
             let set = self.set().await?;
             let status = &set["status"];
-            ensure!(status["observedGeneration"] == set["metadata"]["generation"], "the change is not seen yet");
+            ensure!(status["observedGeneration"] == set["metadata"]["generation"], "the controller has not observed the change");
             let all_ready = status["readyReplicas"] == status["replicas"];
             ensure!(status["updatedReplicas"] == count && all_ready, "{status}");
             Ok(())
@@ -194,35 +194,35 @@ impl<'a> Release<'a> {
         .await
     }
 
-    /// Waits until there are so many nodes, all ready, and the cluster says that all is well.
-    pub(super) async fn wait_whole(&self, replicas: usize) -> Result<()> {
-        self.until("the cluster is whole", || async {
+    /// Waits until there are exactly `replicas` nodes, all ready, and the cluster reports that it is healthy.
+    pub(super) async fn wait_whole/*=>wait_healthy*/(&self, replicas: usize) -> Result<()> {
+        self.until("the cluster is healthy", || async {
             let set = self.set().await?;
             let status = &set["status"];
             ensure!(status["replicas"] == replicas && status["readyReplicas"] == replicas, "{status}");
             let client = Client::builder().servers([&self.address]).timeout(Duration::from_secs(2)).connect().await?;
-            let told = client.cluster().status().await?;
-            ensure!(told.healthy, "{}", told.problems.join("; "));
-            let alive = told.members_alive as usize;
-            let total = told.members_total as usize;
-            ensure!(alive == replicas && total == replicas, "{alive} of {total} members live, {replicas} are wanted");
+            let health = client.cluster().status().await?;
+            ensure!(health.healthy, "{}", health.problems.join("; "));
+            let alive = health.members_alive as usize;
+            let total = health.members_total as usize;
+            ensure!(alive == replicas && total == replicas, "{alive} of {total} members are alive, expected {replicas}");
             Ok(())
         })
         .await
     }
 
-    async fn set(&self) -> Result<Value> {
-        self.plane.api.get(&set_path()).await?.context("the StatefulSet is there")
+    async fn set/*=>stateful_set*/(&self) -> Result<Value> {
+        self.plane.api.get(&set_path()).await?.context("the StatefulSet does not exist")
     }
 
-    /// Waits until something holds.
+    /// Polls `holds` until it succeeds. Fails with its last error after `CHANGE_MAX`.
     pub(super) async fn until<F: Future<Output = Result<()>>>(&self, what: &str, holds: impl Fn() -> F) -> Result<()> {
         let deadline = Instant::now() + CHANGE_MAX;
         loop {
             match holds().await {
                 Ok(()) => return Ok(()),
                 Err(why) if Instant::now() > deadline => {
-                    bail!("after {CHANGE_MAX:?} it does not hold that {what}: {why:#}")
+                    bail!("timed out after {CHANGE_MAX:?} waiting until {what}: {why:#}")
                 }
                 Err(_) => tokio::time::sleep(LOOK_EVERY).await,
             }

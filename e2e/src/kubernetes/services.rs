@@ -1,4 +1,4 @@
-//! Names and addresses of Services: what DNS and kube-proxy are in a Kubernetes cluster.
+//! Name resolution and proxying for Services, in place of cluster DNS and kube-proxy.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,15 +12,15 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::kubelet::Machines;
 
-/// Where connections to a Service's port go now.
+/// The current backends of a Service port.
 type Targets = Arc<Mutex<Vec<SocketAddr>>>;
 
-/// The ports of all Services that have an address.
+/// A TCP proxy for each port of each Service that has a cluster IP.
 #[derive(Default)]
-pub(super) struct Doors(BTreeMap<SocketAddr, Targets>);
+pub(super) struct Doors/*=>ServiceProxies*/(BTreeMap<SocketAddr, Targets>);
 
-/// Looks at all Services and the pods behind them once.
-pub(super) async fn follow(machines: &Machines, doors: &mut Doors) -> Result<()> {
+/// Updates the hosts file and the proxies from the current Services and EndpointSlices.
+pub(super) async fn follow/*=>reconcile*/(machines: &Machines, proxies: &mut Doors) -> Result<()> {
     let services = machines.api.list("/api/v1/services").await?;
     let slices = machines.api.list("/apis/discovery.k8s.io/v1/endpointslices").await?;
     let mut names = String::new();
@@ -30,13 +30,13 @@ pub(super) async fn follow(machines: &Machines, doors: &mut Doors) -> Result<()>
         let name = metadata["name"].as_str().context("a Service has a name")?;
         let namespace = metadata["namespace"].as_str().context("a Service has a namespace")?;
         let domain = format!("{name}.{namespace}.svc");
-        let mine = slices.iter().filter(|slice| {
+        let own_slices = slices.iter().filter(|slice| {
             let labels = &slice["metadata"]["labels"];
             slice["metadata"]["namespace"] == *namespace && labels["kubernetes.io/service-name"] == *name
         });
         match spec["clusterIP"].as_str() {
             Some("None") => {
-                for endpoint in mine.flat_map(ready) {
+                for endpoint in own_slices.flat_map(ready) {
                     let address = endpoint["addresses"][0].as_str().unwrap_or_default();
                     write!(names, "{address} {domain}.cluster.local {domain} {name}.{namespace} {name}")?;
                     if let Some(host) = endpoint["hostname"].as_str() {
@@ -47,10 +47,10 @@ pub(super) async fn follow(machines: &Machines, doors: &mut Doors) -> Result<()>
             }
             Some(address) => {
                 writeln!(names, "{address} {domain}.cluster.local {domain} {name}.{namespace} {name}")?;
-                let mine: Vec<&Value> = mine.collect();
+                let own_slices: Vec<&Value> = own_slices.collect();
                 for port in spec["ports"].as_array().into_iter().flatten() {
                     let number = u16::try_from(port["port"].as_u64().context("a port has a number")?)?;
-                    doors.lead(SocketAddr::new(address.parse()?, number), targets(&mine, port)).await?;
+                    proxies.lead(SocketAddr::new(address.parse()?, number), targets(&own_slices, port)).await?;
                 }
             }
             None => {}
@@ -75,12 +75,12 @@ fn targets(slices: &[&Value], port: &Value) -> Vec<SocketAddr> {
 }
 
 impl Doors {
-    async fn lead(&mut self, at: SocketAddr, targets: Vec<SocketAddr>) -> Result<()> {
+    async fn lead/*=>set_targets*/(&mut self, at: SocketAddr, targets: Vec<SocketAddr>) -> Result<()> {
         if let Some(known) = self.0.get(&at) {
-            *known.lock().expect("nobody panics with it") = targets;
+            *known.lock().expect("no holder panics") = targets;
             return Ok(());
         }
-        // The API server's own Service has the same address as long as it is there.
+        // The listener is never closed, because a Service keeps its cluster IP for as long as it exists.
         let listener = TcpListener::bind(at).await.with_context(|| format!("listen for a Service on {at}"))?;
         let targets = Arc::new(Mutex::new(targets));
         self.0.insert(at, targets.clone());
@@ -92,9 +92,9 @@ impl Doors {
 async fn serve(listener: TcpListener, targets: Targets) {
     let mut count = 0_usize;
     while let Ok((mut client, _)) = listener.accept().await {
-        let targets = targets.lock().expect("nobody panics with it").clone();
+        let targets = targets.lock().expect("no holder panics").clone();
         count += 1;
-        // Without a target the connection closes: nobody is there.
+        // Without a ready backend, the connection is closed.
         let Some(target) = targets.get(count % targets.len().max(1)).copied() else { continue };
         tokio::spawn(async move {
             if let Ok(mut pod) = TcpStream::connect(target).await {

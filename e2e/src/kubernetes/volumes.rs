@@ -1,4 +1,4 @@
-//! Volumes: those that pods mount, and those that claims ask for.
+//! Mounts the volumes of pods, and provisions volumes for claims.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -13,56 +13,55 @@ use serde_json::{Value, json};
 use super::container::Place;
 use super::kubelet::Machines;
 
-/// The class that claims get when they name none.
+/// The default storage class.
 const CLASS: &str = "folders";
 
 /// Prepares all volumes of a pod.
 ///
 /// # Errors
-/// One is not there yet: a Secret is missing, or a claim is not bound.
-pub(super) async fn mount(machines: &Machines, pod: &Value, place: &mut Place) -> Result<()> {
-    place.volumes.clear();
+/// A volume is not available yet: a Secret is missing, or a claim is not bound.
+pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Place) -> Result<()> {
+    sandbox.volumes.clear();
     let namespace = pod["metadata"]["namespace"].as_str().context("a pod has a namespace")?;
     let group = pod["spec"]["securityContext"]["fsGroup"].as_u64().and_then(|group| u32::try_from(group).ok());
     for volume in pod["spec"]["volumes"].as_array().into_iter().flatten() {
         let name = volume["name"].as_str().context("a volume has a name")?;
-        let mut folder = place.folder.join(name);
+        let mut directory = sandbox.folder.join(name);
         if let Some(secret) = volume["secret"]["secretName"].as_str() {
             let path = format!("/api/v1/namespaces/{namespace}/secrets/{secret}");
             let found = machines.api.get(&path).await?.with_context(|| format!("there is no Secret {secret}"))?;
-            fs::create_dir_all(&folder)?;
+            fs::create_dir_all(&directory)?;
             for item in volume["secret"]["items"].as_array().context("a Secret's items are named")? {
                 let key = item["key"].as_str().unwrap_or_default();
                 let file = item["path"].as_str().unwrap_or_default();
                 let data = found["data"][key].as_str().with_context(|| format!("{secret} has no {key}"))?;
                 let mode = volume["secret"]["defaultMode"].as_u64().and_then(|mode| u32::try_from(mode).ok());
-                put(&folder.join(file), &STANDARD.decode(data)?, mode.unwrap_or(0o644), group)?;
+                put(&directory.join(file), &STANDARD.decode(data)?, mode.unwrap_or(0o644), group)?;
             }
         } else if let Some(sources) = volume["projected"]["sources"].as_array() {
-            fs::create_dir_all(&folder)?;
+            fs::create_dir_all(&directory)?;
             for source in sources {
-                project(machines, pod, source, &folder, group).await?;
+                project(machines, pod, source, &directory, group).await?;
             }
         } else if volume["emptyDir"].is_object() {
-            fs::create_dir_all(&folder)?;
+            fs::create_dir_all(&directory)?;
         } else if let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str() {
             let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}");
             let found = machines.api.get(&path).await?.with_context(|| format!("there is no claim {claim}"))?;
             let bound = found["spec"]["volumeName"].as_str().with_context(|| format!("{claim} has no volume yet"))?;
-            folder = machines.folder.join("volumes").join(bound);
+            directory = machines.folder.join("volumes").join(bound);
         } else {
-            bail!("{name}: a kind of volume that is not known here");
+            bail!("{name}: unsupported volume type");
         }
-        chown(&folder, None, group)?;
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o2775))?;
-        place.volumes.push((name.to_owned(), folder));
+        chown(&directory, None, group)?;
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o2775))?;
+        sandbox.volumes.push((name.to_owned(), directory));
     }
     Ok(())
 }
 
-/// One source of a volume that the API server gives to each pod with a service account: its token, whom to trust, and its
-/// namespace.
-async fn project(machines: &Machines, pod: &Value, source: &Value, folder: &Path, group: Option<u32>) -> Result<()> {
+/// Writes one source of the projected service account volume: the token, the CA certificate or the namespace.
+async fn project(machines: &Machines, pod: &Value, source: &Value, directory: &Path, group: Option<u32>) -> Result<()> {
     let namespace = pod["metadata"]["namespace"].as_str().context("a pod has a namespace")?;
     if source["serviceAccountToken"].is_object() {
         let account = pod["spec"]["serviceAccountName"].as_str().context("the pod has a service account")?;
@@ -73,10 +72,10 @@ async fn project(machines: &Machines, pod: &Value, source: &Value, folder: &Path
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"expirationSeconds": source["serviceAccountToken"]["expirationSeconds"], "boundObjectRef": owner},
         });
-        let (status, answer) = machines.api.ask(Method::POST, &path, Some(&request)).await?;
-        let token = answer["status"]["token"].as_str().with_context(|| format!("no token for {account}: {status}"))?;
+        let (status, response) = machines.api.ask(Method::POST, &path, Some(&request)).await?;
+        let token = response["status"]["token"].as_str().with_context(|| format!("no token for {account}: {status}"))?;
         let file = source["serviceAccountToken"]["path"].as_str().context("a token has a path")?;
-        return put(&folder.join(file), token.as_bytes(), 0o640, group);
+        return put(&directory.join(file), token.as_bytes(), 0o640, group);
     }
     let (items, found) = match source["configMap"]["name"].as_str() {
         Some(name) => {
@@ -86,25 +85,25 @@ async fn project(machines: &Machines, pod: &Value, source: &Value, folder: &Path
         }
         None => (&source["downwardAPI"]["items"], None),
     };
-    for item in items.as_array().context("a source that is not known here")? {
+    for item in items.as_array().context("unsupported projected volume source")? {
         let value = match &found {
             Some(found) => found["data"][item["key"].as_str().unwrap_or_default()].as_str(),
             None => Some(namespace).filter(|_| item["fieldRef"]["fieldPath"] == "metadata.namespace"),
         };
         let value = value.with_context(|| format!("there is no {item}"))?;
-        put(&folder.join(item["path"].as_str().unwrap_or_default()), value.as_bytes(), 0o644, group)?;
+        put(&directory.join(item["path"].as_str().unwrap_or_default()), value.as_bytes(), 0o644, group)?;
     }
     Ok(())
 }
 
-fn put(file: &Path, data: &[u8], mode: u32, group: Option<u32>) -> Result<()> {
+fn put/*=>write_file*/(file: &Path, data: &[u8], mode: u32, group: Option<u32>) -> Result<()> {
     fs::write(file, data)?;
     chown(file, None, group)?;
     Ok(fs::set_permissions(file, fs::Permissions::from_mode(mode))?)
 }
 
-/// Makes the class that `provide` answers for.
-pub(super) async fn announce(machines: &Machines) -> Result<()> {
+/// Creates the storage class that `provision` serves.
+pub(super) async fn announce/*=>create_storage_class*/(machines: &Machines) -> Result<()> {
     let class = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "weft.dev/e2e",
         "metadata": {"name": CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
@@ -112,8 +111,8 @@ pub(super) async fn announce(machines: &Machines) -> Result<()> {
     machines.api.create("/apis/storage.k8s.io/v1/storageclasses", &class).await
 }
 
-/// Gives each claim that waits a folder of its own, and takes back those whose claims are gone.
-pub(super) async fn provide(machines: &Machines) -> Result<()> {
+/// Creates a volume with its own directory for each pending claim, and deletes released volumes.
+pub(super) async fn provide/*=>provision*/(machines: &Machines) -> Result<()> {
     for claim in machines.api.list("/api/v1/persistentvolumeclaims").await? {
         let metadata = &claim["metadata"];
         let spec = &claim["spec"];
@@ -121,13 +120,13 @@ pub(super) async fn provide(machines: &Machines) -> Result<()> {
             continue;
         }
         let name = format!("pvc-{}", metadata["uid"].as_str().context("a claim has an id")?);
-        let folder = machines.folder.join("volumes").join(&name);
-        fs::create_dir_all(&folder)?;
+        let directory = machines.folder.join("volumes").join(&name);
+        fs::create_dir_all(&directory)?;
         let volume = json!({
             "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
             "spec": {
                 "capacity": spec["resources"]["requests"], "accessModes": spec["accessModes"], "storageClassName": CLASS,
-                "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": folder},
+                "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": directory},
                 "claimRef": {"namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"]},
             },
         });

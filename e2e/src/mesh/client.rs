@@ -104,7 +104,7 @@ async fn call_grpc(sender: h2::client::SendRequest<Bytes>, call: &TestCall) -> R
     let request = post(format!("http://localhost/mesh.{}/Run", call.service), call);
     let request = request.header("content-type", "application/grpc").header("te", "trailers").body(())?;
     let (response, mut request_body) = sender.ready().await?.send_request(request, false)?;
-    // A node that rejects the call may already have closed the stream. The response then tells why.
+    // A node that rejects the call may already have closed the stream. The response then has the reason.
     let _ = request_body.send_data(Bytes::from_static(&[0; GRPC_PREFIX_BYTES]), true);
 
     let (head, mut body) = response.await?.into_parts();

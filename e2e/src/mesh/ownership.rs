@@ -61,7 +61,7 @@ impl CounterServer {
         command.arg(&name).arg(store_port.to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().context("start python3")?;
         let mut port = String::new();
-        BufReader::new(process.stdout.take().context("its stdout")?).read_line(&mut port)?;
+        BufReader::new(process.stdout.take().context("stdout is piped")?).read_line(&mut port)?;
         let port: u16 = port.trim().parse().with_context(|| format!("{name} did not start"))?;
         Ok(CounterServer { name, address: format!("127.0.0.1:{port}"), process })
     }

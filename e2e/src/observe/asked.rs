@@ -1,4 +1,4 @@
-//! What dashboards and alerts ask for.
+//! Extracts metric names and queries from the chart's dashboards and alert rules.
 
 use std::collections::BTreeSet;
 use std::io::read_to_string;
@@ -7,24 +7,24 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 use weft_e2e::cluster::repository_file;
 
-/// The alerts.
+/// The file with the alert rules.
 pub(super) const RULES: &str = "rules.yaml";
-/// The dashboards.
-pub(super) const BOARDS: [&str; 3] =
+/// The dashboard files.
+pub(super) const BOARDS/*=>DASHBOARDS*/: [&str; 3] =
     ["dashboards/weft-cluster.json", "dashboards/weft-events.json", "dashboards/weft-calls.json"];
 
-/// The text of one of them.
+/// Reads one of the chart's files.
 pub(super) fn read(file: &str) -> Result<String> {
     read_to_string(repository_file(&format!("deploy/helm/weft/files/{file}"))?).with_context(|| format!("read {file}"))
 }
 
-/// The metrics that a text asks for.
+/// Returns the names of the Weft metrics that occur in `text`.
 pub(super) fn metrics(text: &str) -> BTreeSet<&str> {
     let letters = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     text.split(|letter| !letters(letter)).filter(|word| word.starts_with("weft_")).collect()
 }
 
-/// The queries of all dashboards, as Grafana sends them.
+/// Returns the queries of all dashboards, with Grafana's variables substituted.
 pub(super) fn queries() -> Result<Vec<String>> {
     let mut queries = Vec::new();
     let mut rest = Vec::new();

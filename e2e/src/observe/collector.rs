@@ -1,4 +1,4 @@
-//! A small collector of traces, and an instance of services that notes in which trace it is called.
+//! A minimal OTLP trace collector that also acts as a service instance and records the trace context of each call.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -17,21 +17,21 @@ use weft_proto::opentelemetry::proto::trace::v1::Span;
 use weft_proto::v1::event_handler_server::{EventHandler, EventHandlerServer};
 use weft_proto::v1::{HandleBatchRequest, HandleBatchResponse, HandleRequest, HandleResponse, Verdict};
 
-/// How long spans may take: nodes gather them for half a second.
+/// The longest wait for spans. Nodes batch them for half a second.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What has come. Cheap to clone.
+/// The spans and calls received so far. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Collector {
     spans: Arc<Mutex<Vec<Span>>>,
-    /// `traceparent` of each call that an instance has had.
+    /// The `traceparent` of each call to the instance.
     called: Arc<Mutex<Vec<String>>>,
 }
 
 impl Collector {
-    /// Serves both on a free port of this machine; returns host:port.
+    /// Serves the collector and the instance on a free loopback port, and returns `host:port`.
     pub(super) async fn start(&self) -> Result<String> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("a port for the collector")?;
+        let listener = TcpListener::bind("127.0.0.1:0").await.context("bind the collector's port")?;
         let address = listener.local_addr()?.to_string();
         let server = Server::builder()
             .add_service(TraceServiceServer::new(self.clone()))
@@ -41,19 +41,19 @@ impl Collector {
         Ok(address)
     }
 
-    /// Waits until a trace is whole: a span of each of these names, each within another one or within `client`, and an instance
-    /// that was called within one.
+    /// Waits until a trace is complete: it has a span for each of `names`, every span's parent is in the trace or is
+    /// `client`, and the instance was called from one of the spans.
     ///
     /// # Errors
-    /// What is missing.
-    pub(super) async fn is_whole(&self, trace: u128, client: u64, names: &[&str]) -> Result<()> {
+    /// The trace is incomplete at the timeout. The error lists what is missing.
+    pub(super) async fn is_whole/*=>wait_complete*/(&self, trace: u128, client: u64, names: &[&str]) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let missing = self.missing(trace, client, names);
             if missing.is_empty() {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "trace {trace:x} is not whole: {}", missing.join("; "));
+            ensure!(Instant::now() < deadline, "trace {trace:x} is incomplete: {}", missing.join("; "));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -61,21 +61,21 @@ impl Collector {
     fn missing(&self, trace: u128, client: u64, names: &[&str]) -> Vec<String> {
         let all = self.spans.lock().map(|spans| spans.clone()).unwrap_or_default();
         let spans: Vec<Span> = all.into_iter().filter(|span| span.trace_id == trace.to_be_bytes()[..]).collect();
-        let is_there = |name: &str| spans.iter().any(|span| span.name == name);
-        let absent = names.iter().filter(|name| !is_there(name)).map(|name| format!("there is no span {name}"));
-        let is_within =
+        let exists = |name: &str| spans.iter().any(|span| span.name == name);
+        let absent = names.iter().filter(|name| !exists(name)).map(|name| format!("there is no span {name}"));
+        let has_parent =
             |parent: &[u8]| parent == client.to_be_bytes() || spans.iter().any(|span| span.span_id == *parent);
-        let loose = spans.iter().filter(|span| !is_within(&span.parent_span_id));
-        let loose = loose.map(|span| format!("{} is within no span", span.name));
+        let orphans = spans.iter().filter(|span| !has_parent(&span.parent_span_id));
+        let orphans = orphans.map(|span| format!("{} has no parent span", span.name));
         let hex = |span: &Span| span.span_id.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let headers: Vec<String> = spans.iter().map(|span| format!("00-{trace:032x}-{}-01", hex(span))).collect();
         let called = self.called.lock().map(|called| called.clone()).unwrap_or_default();
         let is_called = called.iter().any(|parent| headers.contains(parent));
-        let uncalled = (!is_called).then(|| format!("no instance was called within it, but in {called:?}"));
-        absent.chain(loose).chain(uncalled).collect()
+        let uncalled = (!is_called).then(|| format!("no call to the instance belongs to the trace; the calls had {called:?}"));
+        absent.chain(orphans).chain(uncalled).collect()
     }
 
-    fn note(&self, metadata: &MetadataMap) {
+    fn note/*=>record_call*/(&self, metadata: &MetadataMap) {
         let parent = metadata.get("traceparent").and_then(|parent| parent.to_str().ok()).unwrap_or_default();
         if let Ok(mut called) = self.called.lock() {
             called.push(parent.to_owned());
@@ -126,6 +126,6 @@ impl Greeter for Collector {
     }
 
     async fn count_down(&self, _: Request<CountDownRequest>) -> Result<Response<Self::CountDownStream>, Status> {
-        Err(Status::unimplemented("it is there to fail"))
+        Err(Status::unimplemented("this method always fails"))
     }
 }

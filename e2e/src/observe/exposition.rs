@@ -1,4 +1,4 @@
-//! A page of metrics, read as strictly as the format asks.
+//! A strict parser for a metrics page.
 //!
 //! Source: OpenMetrics 1.0, text format.
 
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// One value.
+/// One value of one series.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Sample {
     pub(super) name: String,
@@ -14,28 +14,28 @@ pub(super) struct Sample {
     pub(super) value: f64,
 }
 
-/// Reads the body of a node's answer.
+/// Parses the body of a metrics response.
 ///
 /// # Errors
-/// The first line that breaks a rule.
+/// The page violates the format. The error names the first violation.
 pub(super) fn read(page: &str) -> Result<Vec<Sample>> {
     let (lines, rest) = page.split_once("# EOF\n").context("the page does not end with # EOF")?;
-    ensure!(rest.is_empty(), "something follows # EOF");
+    ensure!(rest.is_empty(), "there is text after # EOF");
     let mut samples = Vec::<Sample>::new();
     let mut kinds = BTreeMap::new();
     let mut series = BTreeSet::new();
     let mut family = ("", "");
     for line in lines.lines() {
-        if let Some(told) = line.strip_prefix("# TYPE ") {
-            family = told.split_once(' ').with_context(|| format!("no type: {line}"))?;
-            ensure!(kinds.insert(family.0, family.1).is_none(), "{} is there twice", family.0);
+        if let Some(declaration) = line.strip_prefix("# TYPE ") {
+            family = declaration.split_once(' ').with_context(|| format!("no type: {line}"))?;
+            ensure!(kinds.insert(family.0, family.1).is_none(), "{} is declared twice", family.0);
             continue;
         }
         if line.starts_with("# HELP ") || line.starts_with("# UNIT ") {
             continue;
         }
-        let sample = sample(line).with_context(|| format!("no sample: {line}"))?;
-        let suffix = sample.name.strip_prefix(family.0).with_context(|| format!("{line} is not of {}", family.0))?;
+        let sample = sample(line).with_context(|| format!("invalid sample: {line}"))?;
+        let suffix = sample.name.strip_prefix(family.0).with_context(|| format!("{line} does not belong to {}", family.0))?;
         let fits = match family.1 {
             "counter" => suffix == "_total",
             "gauge" | "unknown" => suffix.is_empty(),
@@ -43,8 +43,8 @@ pub(super) fn read(page: &str) -> Result<Vec<Sample>> {
             "histogram" => ["_bucket", "_sum", "_count"].contains(&suffix),
             other => bail!("{} has the type {other}", family.0),
         };
-        ensure!(fits, "{} is no name for a {}", sample.name, family.1);
-        ensure!(series.insert((sample.name.clone(), sample.labels.clone())), "it is there twice: {line}");
+        ensure!(fits, "{} is not a valid name for a {}", sample.name, family.1);
+        ensure!(series.insert((sample.name.clone(), sample.labels.clone())), "duplicate series: {line}");
         samples.push(sample);
     }
     histograms(&samples)?;
@@ -72,8 +72,8 @@ fn sample(line: &str) -> Option<Sample> {
     is_name(name).then_some(Sample { name: name.to_owned(), labels: read, value: value.parse().ok()? })
 }
 
-/// Buckets may only grow, and the last holds all.
-fn histograms(samples: &[Sample]) -> Result<()> {
+/// Checks that bucket counts never decrease, and that the last bucket is `+Inf` and equals the total count.
+fn histograms/*=>check_histograms*/(samples: &[Sample]) -> Result<()> {
     let mut last = BTreeMap::new();
     for sample in samples {
         let mut labels = sample.labels.clone();
@@ -87,7 +87,7 @@ fn histograms(samples: &[Sample]) -> Result<()> {
     for sample in samples {
         let Some(name) = sample.name.strip_suffix("_count") else { continue };
         if let Some((all, bound)) = last.get(&(name.to_owned(), sample.labels.clone())) {
-            ensure!(bound.as_deref() == Some("+Inf"), "{name} has no bucket +Inf at its end");
+            ensure!(bound.as_deref() == Some("+Inf"), "{name} does not end with a +Inf bucket");
             ensure!(*all == sample.value, "{name} counts {} and has {all} in its buckets", sample.value);
         }
     }
@@ -99,11 +99,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_breaks_the_format_is_found() {
+    fn rejects_format_violations() {
         let good = "# HELP a A.\n# TYPE a counter\na_total{b=\"c\",d=\"e\"} 1\n# TYPE h histogram\nh_sum 1.5\nh_count 2\n\
                     h_bucket{le=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n# EOF\n";
-        let read_well = read(good).expect("it is good");
-        assert_eq!((read_well.len(), &*read_well[0].labels["d"], read_well[0].value), (5, "e", 1.0));
+        let samples = read(good).expect("the page is valid");
+        assert_eq!((samples.len(), &*samples[0].labels["d"], samples[0].value), (5, "e", 1.0));
         for (from, to) in [
             ("# EOF\n", ""),
             ("a_total", "a"),

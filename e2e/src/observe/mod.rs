@@ -1,7 +1,7 @@
-//! What operators see: metrics that keep to their format, dashboards and alerts in a real Prometheus, traces that join what several
-//! nodes do, and what `weft check` says of a cluster before and after a node is killed.
+//! Observability: the metrics format, dashboards and alerts in a real Prometheus, traces that span several nodes, and
+//! the result of `weft check` before and after a node is killed.
 
-mod asked;
+mod asked/*=>dashboards*/;
 mod collector;
 mod exposition;
 pub(crate) mod prometheus;
@@ -29,21 +29,21 @@ use prometheus::Prometheus;
 
 const GREETER: &str = "weft.demo.v1.Greeter";
 const BILLING: &str = "shop.Billing";
-/// The span in which the client itself asks.
+/// The ID of the client's span, which is the root of each trace.
 const CLIENT_SPAN: u64 = 0xc11e;
-/// The way of an event from its door to its handler.
+/// The spans of an event from its publish request to its handler.
 const PUBLISH_SPANS: [&str; 4] = ["publish orders", "append", "process orders", "shop.Billing/Handle"];
-/// How long anything may take that must come about.
+/// The longest wait for anything that must happen.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// The nodes are not told of the collector.
+    /// The nodes are not configured with the collector's address.
     Silent,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
 /// Runs the check.
@@ -63,7 +63,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let cluster = Cluster::start_with(3, &[("WEFT_TELEMETRY__OTLP_ENDPOINT", &endpoint)]).await?;
     let check = async |cluster: &mut Cluster, report: &mut Report| {
         let nodes = cluster.addresses();
-        // Their home is node 2; clients talk to node 1.
+        // The services' home is node 2, while clients connect to node 1.
         for service in [GREETER, BILLING] {
             weft(&["--server", &nodes[1], "service", "register", service, "--address", &address, "--check", "tcp"])?;
             callable(&nodes, service, 1).await?;
@@ -72,9 +72,10 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         weft(&["--server", &nodes[0], "handler", "bind", "orders", "billing", &format!("{BILLING}/Handle")])?;
         let targets = cluster.admin_addresses();
         let rules = asked::read(asked::RULES)?;
-        // A call that fails, for the panels that show such. Prometheus sees it from the first, so it is no rate of failures.
+        // Make one call fail, so that the error panels have data. It happens before the first scrape, so it causes no
+        // error rate.
         let mut greeter = GreeterClient::connect(format!("http://{}", nodes[2])).await?;
-        greeter.count_down(CountDownRequest::default()).await.err().context("the instance counts down")?;
+        greeter.count_down(CountDownRequest::default()).await.err().context("CountDown must fail")?;
         let mut prometheus = program.map(|program| Prometheus::start(&program, &targets, &rules)).transpose()?;
         a_call_is_one_trace(&nodes[0], &collector).await?;
         a_publish_is_one_trace(&nodes[0], &collector).await?;
@@ -91,7 +92,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// A request that is part of a trace which its client records.
+/// Creates a request that belongs to a sampled trace.
 fn traced<T>(trace: u128, message: T) -> Result<Request<T>> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("traceparent", traceparent(trace).parse()?);
@@ -102,14 +103,14 @@ fn traceparent(trace: u128) -> String {
     format!("00-{trace:032x}-{CLIENT_SPAN:016x}-01")
 }
 
-async fn a_call_is_one_trace(node: &str, collector: &Collector) -> Result<()> {
+async fn a_call_is_one_trace/*=>check_call_trace*/(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0xca11;
     let mut client = GreeterClient::connect(format!("http://{node}")).await?;
     client.greet(traced(TRACE, GreetRequest::default())?).await?;
     collector.is_whole(TRACE, CLIENT_SPAN, &["weft.demo.v1.Greeter/Greet", "call an instance"]).await
 }
 
-async fn a_publish_is_one_trace(node: &str, collector: &Collector) -> Result<()> {
+async fn a_publish_is_one_trace/*=>check_publish_trace*/(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0xe7e7;
     let mut client = EventsClient::connect(format!("http://{node}")).await?;
     let events = vec![Event { data: "one".into(), ..Event::default() }];
@@ -118,20 +119,20 @@ async fn a_publish_is_one_trace(node: &str, collector: &Collector) -> Result<()>
     collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
 }
 
-/// Single events on a stream: the trace is that of the first of their frame.
-async fn a_stream_gives_its_trace(node: &str, collector: &Collector) -> Result<()> {
+/// On a publish stream, a frame joins the trace of its first event.
+async fn a_stream_gives_its_trace/*=>check_stream_trace*/(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0x57e;
     let events = vec![weft_sdk::traced(weft_sdk::event("k", "three"), traceparent(TRACE))];
     let open = Frame::Open(PublishOpen { topic: "orders".into(), ..PublishOpen::default() });
     let frames = [open, Frame::Events(PublishEvents { first_request_id: 1, events })];
     let frames = futures::stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
     let mut client = EventsClient::connect(format!("http://{node}")).await?;
-    client.publish_stream(frames).await?.into_inner().message().await?.context("an answer")?;
+    client.publish_stream(frames).await?.into_inner().message().await?.context("the stream ended without a response")?;
     collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
 }
 
-/// By the SDK, whose batches no node changes: a subscriber has the trace as it was given.
-async fn a_producer_gives_its_trace(node: &str, collector: &Collector) -> Result<()> {
+/// Nodes do not modify the SDK's batches, so a subscriber must see the producer's original `traceparent`.
+async fn a_producer_gives_its_trace/*=>check_producer_trace*/(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0x5d4;
     let client = Client::connect([node]).await?;
     let producer = client.producer("orders").open().await?;
@@ -140,41 +141,42 @@ async fn a_producer_gives_its_trace(node: &str, collector: &Collector) -> Result
     collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await?;
     let mut observer = client.subscriber("orders").start(StartAt::Earliest).observe().await?;
     loop {
-        let observed = tokio::time::timeout(TIMEOUT, observer.next()).await.context("the event comes")??;
-        let event = observed.context("the subscription goes on")?.event()?;
+        let observed = tokio::time::timeout(TIMEOUT, observer.next()).await.context("wait for the event")??;
+        let event = observed.context("the subscription ended")?.event()?;
         if event.data == "two" {
-            ensure!(weft_sdk::traceparent(&event) == Some(&traceparent(TRACE)), "it has another trace: {event:?}");
+            ensure!(weft_sdk::traceparent(&event) == Some(&traceparent(TRACE)), "the event's traceparent has changed: {event:?}");
             return Ok(());
         }
     }
 }
 
-/// The metrics of all nodes that run.
+/// Returns the parsed metrics of the given nodes.
 async fn scrape(cluster: &Cluster, nodes: &[usize]) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
     for index in nodes {
-        let answer = cluster.metrics(*index).await?;
-        let (_, page) = answer.split_once("\r\n\r\n").context("an answer has a head")?;
+        let response = cluster.metrics(*index).await?;
+        let (_, page) = response.split_once("\r\n\r\n").context("the response has no headers")?;
         samples.extend(exposition::read(page).with_context(|| format!("the metrics of node {}", index + 1))?);
     }
     Ok(samples)
 }
 
-async fn metrics_are_what_is_asked_for(cluster: &Cluster, report: &mut Report) -> Result<()> {
+/// Checks that every metric in the dashboards and alerts exists, and that two counters have the expected values.
+async fn metrics_are_what_is_asked_for/*=>check_metrics*/(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let samples = scrape(cluster, &[0, 1, 2]).await?;
     report.figure("samples", samples.len());
     let names: BTreeSet<&str> = samples.iter().map(|sample| &*sample.name).collect();
     for file in asked::BOARDS.into_iter().chain([asked::RULES]) {
         let text = asked::read(file)?;
-        // These nodes have no TLS at their ports, and so no certificates there.
-        let is_there = |name: &str| names.contains(name) || name.starts_with("weft_api_certificate");
-        let missing: Vec<&str> = asked::metrics(&text).into_iter().filter(|name| !is_there(name)).collect();
-        report.check(missing.is_empty(), || format!("{file} asks for what no node has: {missing:?}"));
+        // These nodes have no TLS on their API ports, so they have no certificate metrics.
+        let exists = |name: &str| names.contains(name) || name.starts_with("weft_api_certificate");
+        let missing: Vec<&str> = asked::metrics(&text).into_iter().filter(|name| !exists(name)).collect();
+        report.check(missing.is_empty(), || format!("{file} uses metrics that no node exports: {missing:?}"));
     }
     let orders: f64 = values(&samples, "weft_shard_topic_events_total", ("topic", "orders")).sum();
-    report.check(orders == 1.0, || format!("{orders} events of orders are counted, not 1"));
+    report.check(orders == 1.0, || format!("{orders} events of orders were counted, not 1"));
     let greeted: f64 = values(&samples, "weft_calls_seconds_count", ("service", GREETER)).sum();
-    report.check(greeted == 2.0, || format!("{greeted} calls of {GREETER} are timed, not 2"));
+    report.check(greeted == 2.0, || format!("{greeted} calls of {GREETER} were timed, not 2"));
     Ok(())
 }
 
@@ -187,41 +189,41 @@ fn values<'a>(
     samples.iter().filter(of).map(|sample| sample.value)
 }
 
-/// One picture, and an archive.
-fn commands(cluster: &Cluster, report: &mut Report) -> Result<()> {
+/// Runs `weft top` and `weft support-bundle`.
+fn commands/*=>check_commands*/(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let node = &cluster.addresses()[0];
     let admin = cluster.admin_addresses().join(",");
-    let shown = weft(&["--server", node, "top", "--once", "--json", "--interval", "1s", "--admin-listen", &admin])?;
-    let picture: serde_json::Value = serde_json::from_str(&shown).context("a picture in JSON")?;
-    report.check(picture["topics"][0]["events"] == 1, || format!("weft top shows other events: {shown}"));
-    let folder = TempDir::with_prefix("weft-e2e-bundle-")?;
-    let file = folder.path().join("bundle.tar.gz");
-    let out = file.to_str().context("a folder with a plain name")?;
+    let output = weft(&["--server", node, "top", "--once", "--json", "--interval", "1s", "--admin-listen", &admin])?;
+    let snapshot: serde_json::Value = serde_json::from_str(&output).context("parse the output of weft top")?;
+    report.check(snapshot["topics"][0]["events"] == 1, || format!("weft top shows a wrong event count: {output}"));
+    let directory = TempDir::with_prefix("weft-e2e-bundle-")?;
+    let file = directory.path().join("bundle.tar.gz");
+    let out = file.to_str().context("the path is not UTF-8")?;
     weft(&["--server", node, "support-bundle", "--admin-listen", &admin, "--out", out])?;
     report.figure("bundle_bytes", file.metadata()?.len());
     Ok(())
 }
 
-/// Waits until nothing is amiss any more.
-async fn until(what: &str, mut amiss: impl FnMut() -> Result<Vec<String>>) -> Result<()> {
+/// Polls until `problems` returns none.
+async fn until(what: &str, mut problems: impl FnMut() -> Result<Vec<String>>) -> Result<()> {
     let began = Instant::now();
     loop {
-        let found = amiss()?;
+        let found = problems()?;
         if found.is_empty() {
             return Ok(());
         }
-        ensure!(began.elapsed() < TIMEOUT, "after {TIMEOUT:?} it is not so that {what}: {found:#?}");
+        ensure!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}: {found:#?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// Each panel has something to show, and each rule is evaluated.
-async fn all_is_answered(prometheus: &mut Prometheus, rules: &str, report: &mut Report) -> Result<()> {
+/// Checks that every dashboard query returns data and that every alert rule is evaluated.
+async fn all_is_answered/*=>check_queries_and_rules*/(prometheus: &mut Prometheus, rules: &str, report: &mut Report) -> Result<()> {
     until("Prometheus is ready", || Ok(Vec::from_iter((!prometheus.is_ready()?).then(String::new)))).await?;
     let mut empty = asked::queries()?;
     ensure!(!empty.is_empty(), "the dashboards have no queries");
     report.figure("queries_answered", empty.len());
-    until("each query has an answer", || {
+    until("every query returns data", || {
         while let Some(query) = empty.last()
             && prometheus.series(query)? > 0
         {
@@ -245,14 +247,15 @@ fn firing(prometheus: Option<&Prometheus>) -> Result<Vec<String>> {
     Ok(firing.filter_map(|rule| rule["name"].as_str().map(str::to_owned)).collect())
 }
 
-async fn a_dead_node_is_seen(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
+async fn a_dead_node_is_seen/*=>check_dead_node_is_reported*/(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
     let nodes = cluster.addresses();
     let admin = cluster.admin_addresses()[..2].join(",");
     let fault = || weft(&["--server", &nodes[0], "check", "--admin-listen", &admin]).err().map(|it| it.to_string());
-    let wanted = ["WeftNodeAway", "WeftShardsUnderreplicated", "WeftNoFurtherFailure"].map(str::to_owned);
-    // A node that had no turn for a moment was held for silent, and rightly so. Other alerts look back for minutes.
-    until("all is well", || {
-        Ok(firing(prometheus)?.into_iter().filter(|alert| wanted.contains(alert)).chain(fault()).collect())
+    let expected = ["WeftNodeAway", "WeftShardsUnderreplicated", "WeftNoFurtherFailure"].map(str::to_owned);
+    // A node that was briefly starved of CPU may have been reported as unreachable, so wait for these alerts to clear.
+    // Other alerts are ignored, because they look back for minutes.
+    until("the cluster is healthy", || {
+        Ok(firing(prometheus)?.into_iter().filter(|alert| expected.contains(alert)).chain(fault()).collect())
     })
     .await?;
 
@@ -260,11 +263,11 @@ async fn a_dead_node_is_seen(cluster: &mut Cluster, prometheus: Option<&Promethe
     if prometheus.is_some() {
         until("the alerts for a dead node fire", || {
             let firing = firing(prometheus)?;
-            Ok(wanted.iter().filter(|alert| !firing.contains(alert)).cloned().collect())
+            Ok(expected.iter().filter(|alert| !firing.contains(alert)).cloned().collect())
         })
         .await?;
     }
-    until("weft check tells of the dead node", || {
+    until("weft check reports the dead node", || {
         let found = fault().unwrap_or_default();
         Ok(Vec::from_iter((!found.contains("nodes")).then_some(found)))
     })

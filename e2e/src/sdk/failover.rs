@@ -215,7 +215,7 @@ async fn check_observed(observer: &mut Operation, log: &Log) -> Result<()> {
         let event = observer.next("event").await?;
         let (partition, offset) = position(&event);
         let expected = next_offsets.insert(partition, offset + 1).unwrap_or(0);
-        ensure!(offset == expected, "{event} came in place of offset {expected}");
+        ensure!(offset == expected, "expected offset {expected}, got {event}");
         ensure!(log.events.get(&(partition, offset)) == Some(&event["data"]), "{event} is a duplicate in the log");
     }
     Ok(())

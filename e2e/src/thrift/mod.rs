@@ -1,4 +1,5 @@
-//! Unmodified Thrift programs through three nodes: every way to speak against every other, and an instance killed.
+//! Unmodified Thrift programs through three nodes: every combination of client and server formats, and a killed
+//! instance.
 
 mod api;
 mod others;
@@ -16,7 +17,7 @@ use crate::grpc::{CALLABLE_MAX, callable};
 use crate::python::Python;
 use crate::report::{Case, Report};
 
-/// The servers, each with its service and what it speaks. Their home nodes find that out.
+/// The service and wire format of each server. The home nodes detect the formats.
 const SERVERS: [(&str, &[&str]); 5] = [
     ("Framed", &["--library", "thrift", "--protocol", "binary", "--transport", "framed"]),
     ("Unframed", &["--library", "thriftpy2", "--protocol", "compact", "--transport", "unframed"]),
@@ -24,104 +25,104 @@ const SERVERS: [(&str, &[&str]); 5] = [
     ("Web", &["--library", "thrift", "--protocol", "binary", "--transport", "http"]),
     ("Json", &["--library", "thrift", "--protocol", "json", "--transport", "unframed"]),
 ];
-/// Ways in which Python's clients speak to each of them: 15 in binary and compact, 3 in JSON; and the first again, within TLS;
-/// then its limits, and the clients and servers of other languages.
+/// The number of cases: 15 binary and compact client formats for each of four servers, 3 JSON formats, 15 for the first
+/// server over TLS, one for limits, and those of the other languages.
 const CASES: usize = 4 * 15 + 3 + 15 + 1 + others::CASES;
 
-/// Ways to spoil what instances, clients or nodes do; each must make the check fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// It notes each call twice, as if it had run twice.
+    /// Instances record each call twice, as if it had run twice.
     Twice,
-    /// It leaves out the first character of what it answers.
+    /// Instances drop the first character of each response.
     Data,
-    /// The servers in Node.js and Rust answer nothing but empty strings.
+    /// The Node.js and Rust servers return only empty strings.
     Others,
-    /// Clients with TLS believe another authority.
+    /// TLS clients trust the wrong CA.
     Tls,
-    /// The nodes take messages of any size that is tried.
+    /// The nodes' message size limit is larger than any message in the check.
     Limits,
-    /// The client of Weft's own API publishes its events in another order.
+    /// The client of Weft's own API publishes its events out of order.
     Api,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let spoil = args.spoil();
+    let fault = args.spoil();
     let generous = [("WEFT_THRIFT__MESSAGE_BYTES_MAX", "64MiB")];
-    let start = || Cluster::start_with(3, if spoil == "limits" { &generous } else { &[] });
-    beside::python_on(start, "thrift", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &spoil, cluster, report).await
+    let start = || Cluster::start_with(3, if fault == "limits" { &generous } else { &[] });
+    beside::python_on(start, "thrift", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let doors = cluster.thrift_addresses();
+    let addresses = cluster.thrift_addresses();
     let mut servers = Vec::new();
-    for (service, speaks) in SERVERS {
-        let server = python.start("thrift_server.py", service, folder, spoil, speaks)?;
-        // The instances' home is node 2, the clients are at node 1.
+    for (service, format) in SERVERS {
+        let server = python.start("thrift_server.py", service, directory, fault, format)?;
+        // The instances' home is node 2, while clients connect to node 1.
         register(&nodes[1], service, &server.address)?;
         callable(&nodes, &name_of(service), 1).await?;
         servers.push(server);
     }
     let plain: Vec<&str> = SERVERS.iter().map(|(service, _)| *service).filter(|service| *service != "Json").collect();
-    let mut cases = conform(python, &doors[0], &plain, &[])?;
-    cases.extend(conform(python, &doors[0], &["Json"], &["--json"])?);
+    let mut cases = conform(python, &addresses[0], &plain, &[])?;
+    cases.extend(conform(python, &addresses[0], &["Json"], &["--json"])?);
     let ca = cluster.ca_file()?;
-    let believed = if spoil == "tls" { other_authority(folder)? } else { ca.clone() };
-    cases.extend(conform(python, &doors[0], &plain[..1], &["--tls-ca", &believed])?);
+    let trusted_ca = if fault == "tls" { other_authority(directory)? } else { ca.clone() };
+    cases.extend(conform(python, &addresses[0], &plain[..1], &["--tls-ca", &trusted_ca])?);
     cases.extend(
-        python.program("thrift_client.py", &["limits", "--address", &doors[0], "--service", "Unframed"])?.lines()?,
+        python.program("thrift_client.py", &["limits", "--address", &addresses[0], "--service", "Unframed"])?.lines()?,
     );
-    cases.extend(others::check(python, &nodes[1], &doors[0], spoil == "others")?);
+    cases.extend(others::check(python, &nodes[1], &addresses[0], fault == "others")?);
     report.cases(cases, CASES);
 
-    check_command_line(&doors[0], &ca, report);
-    api::check(python, &doors, spoil, report)?;
-    stock::check(python, &nodes, &doors[0], report)?;
+    check_command_line(&addresses[0], &ca, report);
+    api::check(python, &addresses, fault, report)?;
+    stock::check(python, &nodes, &addresses[0], report)?;
 
-    let mut first = python.start("thrift_server.py", "first", folder, spoil, &[])?;
-    let second = python.start("thrift_server.py", "second", folder, spoil, &[])?;
+    let mut first = python.start("thrift_server.py", "first", directory, fault, &[])?;
+    let second = python.start("thrift_server.py", "second", directory, fault, &[])?;
     register(&nodes[1], "Load", &first.address)?;
     register(&nodes[2], "Load", &second.address)?;
     callable(&nodes, &name_of("Load"), 2).await?;
-    let load = ["load", "--address", &doors[0], "--service", "Load"];
+    let load = ["load", "--address", &addresses[0], "--service", "Load"];
     let (calls, killed_ms) = under_load(python.program("thrift_client.py", &load)?, || first.kill()).await?;
-    let noted = Noted::read(folder)?;
-    noted.check(&calls, report);
-    check_instance_killed(&calls, &noted, killed_ms, report);
+    let records = Noted::read(directory)?;
+    records.check(&calls, report);
+    check_instance_killed(&calls, &records, killed_ms, report);
     Ok(())
 }
 
-/// Calls with JSON, by the IDL: an answer, and an exception.
-fn check_command_line(door: &str, ca: &str, report: &mut Report) {
+/// Checks `weft thrift call` with JSON arguments and the IDL: one result, and one exception.
+fn check_command_line(thrift_address: &str, ca: &str, report: &mut Report) {
     let idl = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/hello.thrift").display().to_string();
     let say = |flag: &str, data: &str| {
         let json = serde_json::json!({"id": "command line", "data": data}).to_string();
         let call = ["thrift", "call", "Unframed", "say", "--idl", &idl, flag, &json];
-        weft(&[&call[..], &["--address", door, "--tls-ca", ca]].concat())
+        weft(&[&call[..], &["--address", thrift_address, "--tls-ca", ca]].concat())
     };
-    let said = say("--data", "Grüße");
-    report.check(matches!(&said, Ok(said) if said == "\"Grüße\"\n"), || format!("weft thrift call said {said:?}"));
-    let refused = say("--json", "refuse").err().map(|error| error.to_string()).unwrap_or_default();
-    let is_told = refused.contains("say threw refusal: ") && refused.contains("asked to refuse");
-    report.check(is_told, || format!("weft thrift call failed with {refused:?}"));
+    let output = say("--data", "Grüße");
+    report.check(matches!(&output, Ok(output) if output == "\"Grüße\"\n"), || format!("weft thrift call printed {output:?}"));
+    let exception = say("--json", "refuse").err().map(|error| error.to_string()).unwrap_or_default();
+    let is_expected = exception.contains("say threw refusal: ") && exception.contains("asked to refuse");
+    report.check(is_expected, || format!("weft thrift call failed with {exception:?}"));
 }
 
-/// The file of an authority that has signed nothing.
-fn other_authority(folder: &Path) -> Result<String> {
-    let folder = folder.join("other").display().to_string();
-    weft(&["ca", "init", "--dir", &folder])?;
-    Ok(format!("{folder}/ca.pem"))
+/// Creates a CA that has signed nothing, and returns its certificate file.
+fn other_authority/*=>unrelated_ca*/(directory: &Path) -> Result<String> {
+    let directory = directory.join("other").display().to_string();
+    weft(&["ca", "init", "--dir", &directory])?;
+    Ok(format!("{directory}/ca.pem"))
 }
 
-/// What a Thrift service is registered as.
+/// Returns the registered name of a Thrift service.
 fn name_of(service: &str) -> String {
     format!("thrift:{service}")
 }
@@ -132,16 +133,16 @@ fn register(node: &str, service: &str, address: &str) -> Result<()> {
     let began = Instant::now();
     loop {
         match weft(&["--server", node, "service", "register", &service, "--address", address]) {
-            Ok(said) if said.contains("it is healthy") => return Ok(()),
-            said if began.elapsed() > CALLABLE_MAX => bail!("{service} at {address}: {said:?}"),
+            Ok(output) if output.contains("it is healthy") => return Ok(()),
+            output if began.elapsed() > CALLABLE_MAX => bail!("{service} at {address}: {output:?}"),
             _ => {}
         }
     }
 }
 
-/// Every way to speak to these services.
-fn conform(python: &Python, door: &str, services: &[&str], more: &[&str]) -> Result<Vec<Case>> {
-    let mut arguments = vec!["conform", "--address", door];
+/// Runs the conformance cases against `services` in every client format.
+fn conform(python: &Python, thrift_address: &str, services: &[&str], more: &[&str]) -> Result<Vec<Case>> {
+    let mut arguments = vec!["conform", "--address", thrift_address];
     for service in services {
         arguments.extend(["--service", service]);
     }

@@ -1,4 +1,4 @@
-//! The authority of the nodes is replaced under load, as `weft ca rotate` says: no link ends, and no event is lost.
+//! Rotates the cluster CA under load with `weft ca rotate`. No link may close, and no event may be lost.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,37 +14,37 @@ use crate::report::Report;
 
 pub(super) async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let file = cluster.ca_file()?;
-    let folder = Path::new(&file).parent().and_then(Path::to_str).context("the authority has a folder")?;
+    let directory = Path::new(&file).parent().and_then(Path::to_str).context("the CA file has no UTF-8 parent directory")?;
     let load = Load::start(cluster.addresses(), "rolled", 4).await?;
     let connects = series(cluster, "weft_link_connects_total").await?;
-    ensure!(!connects.is_empty(), "no link is counted");
-    // What each node shows of the new authority after a step, and of how many it knows.
-    for (step, shown, known) in [("begin", 1, 2), ("renew", 2, 2), ("finish", 2, 1)] {
-        let said: Value = serde_json::from_str(&weft(&["--json", "ca", "rotate", step, "--dir", folder])?)?;
-        let wanted = format!("{{authority={}}} {shown}", said["authority"]);
+    ensure!(!connects.is_empty(), "the metrics show no link connects");
+    // For each step: the value of the new CA's metric on every node, and the number of CAs that a node trusts.
+    for (step, expected_value, ca_count) in [("begin", 1, 2), ("renew", 2, 2), ("finish", 2, 1)] {
+        let output: Value = serde_json::from_str(&weft(&["--json", "ca", "rotate", step, "--dir", directory])?)?;
+        let expected = format!("{{authority={}}} {expected_value}", output["authority"]);
         let nodes = cluster.names().len();
         let since = Instant::now();
         (0..nodes).try_for_each(|node| cluster.signal(node, Signal::HUP))?;
         loop {
             let lines = series(cluster, "weft_link_authority").await?;
-            if lines.len() == nodes * known && lines.iter().filter(|line| line.ends_with(&wanted)).count() == nodes {
+            if lines.len() == nodes * ca_count && lines.iter().filter(|line| line.ends_with(&expected)).count() == nodes {
                 break;
             }
-            ensure!(since.elapsed() < SAID_MAX, "after `{step}` the nodes do not show {wanted}: {lines:?}");
+            ensure!(since.elapsed() < SAID_MAX, "after `{step}` the nodes do not show {expected}: {lines:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
     let after = series(cluster, "weft_link_connects_total").await?;
-    report.check(after == connects, || format!("links were made anew: {connects:?}, then {after:?}"));
-    // The node that stays has no other certificate for the next link than the one that it has read meanwhile.
+    report.check(after == connects, || format!("links reconnected: {connects:?}, then {after:?}"));
+    // The surviving node must accept the new link with the certificate that it reloaded during the rotation.
     cluster.kill(1)?;
     cluster.start_node(1)?;
-    cluster.wait_healthy(3 * SAID_MAX).await.context("with the new authority alone")?;
+    cluster.wait_healthy(3 * SAID_MAX).await.context("with only the new CA")?;
     report.figure("events_in_rollover", load.finish().await?.events);
     Ok(())
 }
 
-/// The lines of a metric at all nodes.
+/// Returns the sorted lines of a metric from all nodes.
 async fn series(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for node in 0..cluster.names().len() {

@@ -1,5 +1,5 @@
-//! Compressed events take a fraction of the disks, and whoever reads them has them as they were: groups, observers, and clients
-//! that know no compression, also when an owner is killed.
+//! Compressed events take a fraction of the disk space and reach all readers unchanged: groups, observers and clients
+//! without compression support, even when a leader is killed.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use super::{Break, TIMEOUT, kill_an_owner};
 const TOPIC: &str = "requests-log";
 const PARTITIONS: u32 = 2;
 const EVENTS: usize = 20_000;
-/// What is stored has at most a half of the bytes that it has without compression.
+/// The minimum ratio of uncompressed to stored bytes.
 const RATIO: f64 = 2.0;
 const AGENT: &str = "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0";
 
@@ -27,14 +27,14 @@ fn entry(number: usize) -> Event {
     Event { id: number.to_string(), ..event(format!("k{}", number % 50), data.to_string()) }
 }
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
-    client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
-    // Each has every other event.
+    client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
+    // The producers take turns, one per codec.
     let mut producers = Vec::new();
     for compression in COMPRESSIONS {
-        let compression = if how == Some(Break::Compress) { Compression::None } else { compression };
+        let compression = if fault == Some(Break::Compress) { Compression::None } else { compression };
         producers.push(client.producer(TOPIC).compression(compression).open().await?);
     }
     for (number, producer) in (0..EVENTS).zip(producers.iter().cycle()) {
@@ -51,30 +51,30 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
 
     let all: BTreeSet<String> = (0..EVENTS).map(|number| number.to_string()).collect();
     let mut consumer = client.subscriber(TOPIC).group("readers").await?;
-    let mut given = BTreeSet::new();
-    while given.len() < EVENTS {
-        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("more is to come")??;
-        given.insert(delivery.event.id.clone());
+    let mut delivered = BTreeSet::new();
+    while delivered.len() < EVENTS {
+        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for a delivery")??;
+        delivered.insert(delivery.event.id.clone());
         delivery.handle.ack();
     }
-    ensure!(given == all, "the group was given other events");
+    ensure!(delivered == all, "the group received the wrong events");
     let (plain, plain_bytes) = read(&nodes[0], &[]).await.context("read without compression")?;
-    let (compressed, bytes) = read(&nodes[1], &COMPRESSIONS).await.context("read as it is stored")?;
-    let (mixed, mixed_bytes) = read(&nodes[2], &[Compression::Lz4]).await.context("read with LZ4 alone")?;
-    ensure!(mixed == all, "an observer that knows LZ4 alone saw {} events", mixed.len());
+    let (compressed, bytes) = read(&nodes[1], &COMPRESSIONS).await.context("read with all codecs")?;
+    let (mixed, mixed_bytes) = read(&nodes[2], &[Compression::Lz4]).await.context("read with only LZ4")?;
+    ensure!(mixed == all, "an observer that supports only LZ4 saw {} events", mixed.len());
     ensure!(plain == all && compressed == all, "observers saw {} and {} events", plain.len(), compressed.len());
     let ratio = plain_bytes as f64 / bytes as f64;
     ensure!(ratio > RATIO, "{plain_bytes} bytes of events are {bytes} on the disks");
-    ensure!(bytes < mixed_bytes && mixed_bytes < plain_bytes, "not both compressions were stored: {mixed_bytes} bytes");
+    ensure!(bytes < mixed_bytes && mixed_bytes < plain_bytes, "the log does not use both codecs: {mixed_bytes} bytes");
 
     let text = "weft".repeat(99);
     weft(&["--server", &nodes[2], "publish", TOPIC, "--data", &text, "--compression", "zstd"])?;
     let printed = weft(&["--server", &nodes[2], "subscribe", TOPIC, "--from", "earliest", "--until-end"])?;
-    ensure!(printed.contains(&text), "what the command line has published is not there");
+    ensure!(printed.contains(&text), "the event published by the command line is missing");
     Ok(json!({ "events": EVENTS, "bytes": plain_bytes, "bytes_compressed": bytes }))
 }
 
-/// The ids of all events, as a client sees them that reads these compressions, and the bytes of their batches.
+/// Reads the topic as a client that supports `compressions`. Returns the event IDs and the total size of the batches.
 async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<String>, usize)> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
     let mut events = EventsClient::new(channel).max_decoding_message_size(16 << 20);
@@ -87,11 +87,11 @@ async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<S
         ..SubscribeOpen::default()
     };
     let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
-    let mut answers = events.subscribe(stream::iter([open]).chain(stream::pending())).await?.into_inner();
+    let mut responses = events.subscribe(stream::iter([open]).chain(stream::pending())).await?.into_inner();
     let mut ids = BTreeSet::new();
     let mut bytes = 0;
-    while let Some(answer) = tokio::time::timeout(TIMEOUT, answers.message()).await.context("it ends")?? {
-        match answer.frame {
+    while let Some(response) = tokio::time::timeout(TIMEOUT, responses.message()).await.context("wait for the end of the topic")?? {
+        match response.frame {
             Some(subscribe_response::Frame::Packed(frame)) => {
                 bytes += frame.packed.len();
                 let batch = Batch::parse(frame.packed)?;
@@ -99,7 +99,7 @@ async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<S
                 let sent = batch.header().compression;
                 ensure!(
                     sent == Compression::None || compressions.contains(&sent),
-                    "a client was sent what it does not know"
+                    "a client received a codec that it does not support"
                 );
                 let batch = batch.plain()?;
                 for index in 0..batch.count() {

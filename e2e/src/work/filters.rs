@@ -1,4 +1,4 @@
-//! Subscribers that want a few events of many get these and no others, also when the owner is killed.
+//! Subscribers with a selective filter receive exactly the matching events, even when the leader is killed.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +12,28 @@ use super::{Break, TIMEOUT, kill_an_owner, until};
 const TOPIC: &str = "readings";
 const PARTITIONS: u32 = 4;
 const EVENTS: usize = 10_000;
-/// One of so many is wanted.
-const WANTED_EVERY: usize = 50;
+/// One in this many events matches the filter.
+const WANTED_EVERY/*=>MATCH_EVERY*/: usize = 50;
 const FILTER: &str = "type = alarm and subject = eu/* and header.sensor";
 const EVENT_BYTES: usize = 1_000;
 
 fn reading(number: usize) -> Event {
-    let wanted = number.is_multiple_of(WANTED_EVERY);
+    let matches = number.is_multiple_of(WANTED_EVERY);
     Event {
         id: number.to_string(),
-        r#type: if wanted || number.is_multiple_of(3) { "alarm" } else { "reading" }.into(),
-        subject: if wanted { "eu/de" } else { "us/ny" }.into(),
+        r#type: if matches || number.is_multiple_of(3) { "alarm" } else { "reading" }.into(),
+        subject: if matches { "eu/de" } else { "us/ny" }.into(),
         headers: [("sensor".to_owned(), "7".to_owned())].into(),
         ..weft_sdk::event(format!("k{number}"), vec![b'x'; EVENT_BYTES])
     }
 }
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
-    client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
-    // Another filter lets through what is not wanted.
-    let filter = if how == Some(Break::Filter) { "type = alarm" } else { FILTER };
+    client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
+    // The injected fault uses a filter that is too broad.
+    let filter = if fault == Some(Break::Filter) { "type = alarm" } else { FILTER };
     let mut consumer = client.subscriber(TOPIC).filter(filter).group("alarms").await?;
     let producer = client.producer(TOPIC).open().await?;
     for number in 0..EVENTS {
@@ -44,15 +44,15 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         }
     }
     producer.flush().await.context("publish")?;
-    let wanted: BTreeSet<String> = (0..EVENTS).step_by(WANTED_EVERY).map(|number| number.to_string()).collect();
-    let mut given = BTreeSet::new();
-    while given.len() < wanted.len() {
-        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("more is to come")??;
-        given.insert(delivery.event.id.clone());
+    let expected: BTreeSet<String> = (0..EVENTS).step_by(WANTED_EVERY).map(|number| number.to_string()).collect();
+    let mut delivered = BTreeSet::new();
+    while delivered.len() < expected.len() {
+        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for a delivery")??;
+        delivered.insert(delivery.event.id.clone());
         delivery.handle.ack_confirmed().await.ok();
     }
-    ensure!(given == wanted, "the group was given {} others", given.difference(&wanted).count());
-    until("what was passed over counts as acked", async || {
+    ensure!(delivered == expected, "the group was given {} unexpected events", delivered.difference(&expected).count());
+    until("filtered-out events count as acked", async || {
         let group = client.groups().describe(TOPIC, "alarms").await;
         group.is_ok_and(|group| group.cursors.len() == 4 && group.cursors.iter().all(|cursor| cursor.lag == 0))
     })
@@ -62,9 +62,9 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     let ids =
         printed.lines().filter_map(|line| Some(serde_json::from_str::<Value>(line).ok()?["id"].as_str()?.to_owned()));
     let ids: BTreeSet<String> = ids.collect();
-    ensure!(ids == wanted, "an observer saw {} events of {}", ids.len(), wanted.len());
-    let wrong = weft(&["--server", &nodes[1], "subscribe", TOPIC, "--filter", "type = a or key = b"]);
-    let wrong = wrong.err().context("a filter that is none is refused")?.to_string();
-    ensure!(wrong.contains("character 10"), "{wrong}");
-    Ok(json!({ "wanted": wanted.len() }))
+    ensure!(ids == expected, "an observer saw {} events of {}", ids.len(), expected.len());
+    let invalid = weft(&["--server", &nodes[1], "subscribe", TOPIC, "--filter", "type = a or key = b"]);
+    let invalid = invalid.err().context("an invalid filter was accepted")?.to_string();
+    ensure!(invalid.contains("character 10"), "{invalid}");
+    Ok(json!({ "wanted": expected.len() }))
 }

@@ -1,4 +1,5 @@
-//! Publishers are answered when two groups have handled their events, with what these have said, while an owner is killed.
+//! Publishers with `HANDLED` get their receipts, with each group's result, once two groups have handled their events. A
+//! leader is killed meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +13,21 @@ use super::{Break, TIMEOUT, kill_an_owner, stored};
 const TOPIC: &str = "invoices";
 const PARTITIONS: u32 = 4;
 const EVENTS: usize = 600;
-/// The auditors give up one event of so many.
+/// The audit group dead-letters one in this many events.
 const PARKED_EVERY: usize = 10;
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
-    client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
+    client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
     for group in ["payment", "audit"] {
         client.groups().create(TOPIC, group, StartAt::Earliest, GroupSettings::default()).await?;
     }
-    let nobody =
+    let unknown_group =
         weft(&["--server", &nodes[0], "publish", TOPIC, "--data", "x", "--ack", "handled", "--groups", "nobody"]);
-    let nobody = nobody.err().context("there is no such group")?.to_string();
-    ensure!(nobody.contains("no group"), "{nobody}");
-    let consumers = [tokio::spawn(pay(client.clone(), how)), tokio::spawn(audit(client.clone()))];
+    let unknown_group = unknown_group.err().context("a publish that waits for an unknown group succeeded")?.to_string();
+    ensure!(unknown_group.contains("no group"), "{unknown_group}");
+    let consumers = [tokio::spawn(pay(client.clone(), fault)), tokio::spawn(audit(client.clone()))];
 
     let producer = client.producer(TOPIC).handled(&["payment", "audit"], TIMEOUT).open().await?;
     let mut pending = Vec::new();
@@ -65,13 +66,13 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     Ok(json!({ "handled_ms": handled_ms }))
 }
 
-async fn pay(client: Client, how: Option<Break>) -> Result<()> {
+async fn pay(client: Client, fault: Option<Break>) -> Result<()> {
     let mut consumer = client.subscriber(TOPIC).group("payment").await?;
     loop {
         let delivery = consumer.next().await?;
         let number = String::from_utf8_lossy(&delivery.event.data).into_owned();
-        let said = if how == Some(Break::Outcome) { "lost" } else { "paid" };
-        delivery.handle.ack_with(format!("{said} {number}"))?;
+        let result = if fault == Some(Break::Outcome) { "lost" } else { "paid" };
+        delivery.handle.ack_with(format!("{result} {number}"))?;
     }
 }
 
@@ -83,7 +84,7 @@ async fn audit(client: Client) -> Result<()> {
         if number.is_multiple_of(PARKED_EVERY) {
             delivery.handle.park("odd");
         } else {
-            // Slower than the others: the publisher waits for both.
+            // This group is the slower one, so the publisher must wait for both.
             tokio::time::sleep(Duration::from_millis(1)).await;
             delivery.handle.ack();
         }

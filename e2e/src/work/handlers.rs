@@ -1,4 +1,5 @@
-//! A group's events are pushed to a service, while the owner of a partition is killed and the service's only instance is away.
+//! A group's events are pushed to a service, while a partition's leader is killed and the service's only instance is
+//! down.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,13 +23,13 @@ const GROUP: &str = "stock";
 const SERVICE: &str = "shop.Stock";
 const PARTITIONS: u32 = 4;
 const EVENTS: usize = 20_000;
-/// One event of so many is given up.
+/// The handler dead-letters one in this many events.
 const BAD_EVERY: usize = 1_000;
 
-type Seen = Arc<Mutex<BTreeSet<String>>>;
+type Seen/*=>HandledEvents*/ = Arc<Mutex<BTreeSet<String>>>;
 
-/// A handler on a runtime of its own. Dropped, it ends with all its connections, as a process that is killed does.
-struct Served {
+/// A handler on its own runtime. Dropping it closes all its connections, as if its process were killed.
+struct Served/*=>HandlerServer*/ {
     address: SocketAddr,
     runtime: Option<Runtime>,
 }
@@ -40,7 +41,7 @@ impl Served {
     {
         let began = Instant::now();
         let listener = loop {
-            // The one before may not have let go of the port yet.
+            // The previous server may not have released the port yet.
             match std::net::TcpListener::bind(at) {
                 Err(_) if began.elapsed() < TIMEOUT => tokio::time::sleep(Duration::from_millis(20)).await,
                 bound => break bound.context("listen for events")?,
@@ -67,22 +68,22 @@ impl Drop for Served {
     }
 }
 
-fn handle(pushed: PushedEvent, how: Option<Break>, seen: &Seen) -> HandleResponse {
+fn handle(pushed: PushedEvent, fault: Option<Break>, seen: &Seen) -> HandleResponse {
     let data = pushed.event.map(|event| String::from_utf8_lossy(&event.data).into_owned()).unwrap_or_default();
     if data.starts_with("bad") {
         return park("it is bad");
     }
-    // It says so, and has not.
-    if how != Some(Break::Push) || data != "good-7" {
+    // The injected fault reports one event as handled without recording it.
+    if fault != Some(Break::Push) || data != "good-7" {
         seen.lock().expect("no handler panics").insert(data);
     }
     handled()
 }
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
-    client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
+    client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
     let server = ["--server", &nodes[0]];
     weft(&[&server[..], &["handler", "bind", TOPIC, GROUP, &format!("{SERVICE}/HandleBatch")]].concat())?;
     let settings = GroupSettings { max_deliveries: Some(5), ..GroupSettings::default() };
@@ -107,10 +108,10 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     .await?;
 
     let seen = Seen::default();
-    let noted = seen.clone();
-    let serving = Served::start("127.0.0.1:0".parse()?, move |pushed| handle(pushed, how, &noted)).await?;
+    let recorded = seen.clone();
+    let serving = Served::start("127.0.0.1:0".parse()?, move |pushed| handle(pushed, fault, &recorded)).await?;
     let address = serving.address;
-    // Nothing would renew a lease.
+    // Register without a TTL, because nothing would renew the lease.
     client
         .services()
         .instance(SERVICE, &address.to_string())
@@ -120,15 +121,15 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         .context("register")?;
     publish(EVENTS / 4, EVENTS / 2).await?;
     kill_an_owner(cluster, &client, TOPIC).await?;
-    // The instance dies, and comes back where it was.
+    // The instance dies, and restarts on the same address.
     drop(serving);
     publish(EVENTS / 2, EVENTS).await?;
-    let noted = seen.clone();
-    let serving = Served::start(address, move |pushed| handle(pushed, how, &noted)).await?;
+    let recorded = seen.clone();
+    let serving = Served::start(address, move |pushed| handle(pushed, fault, &recorded)).await?;
 
     let bad = EVENTS.div_ceil(BAD_EVERY);
     let began = Instant::now();
-    until("all is handled or parked", async || lag(&client).await == Some(0)).await?;
+    until("all events are handled or parked", async || lag(&client).await == Some(0)).await?;
     let mut figures = Map::new();
     figures.insert("settled_s".into(), began.elapsed().as_secs_f64().into());
     let count = seen.lock().expect("no handler panics").len();
@@ -137,38 +138,38 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         let list = weft(&[&server[..], &["group", "parked", "list", TOPIC, GROUP, "--json"]].concat())?;
         Ok(serde_json::from_str(&list)?)
     };
-    until("what was given up is parked", async || listed().await.is_ok_and(|listed| listed.len() >= bad)).await?;
-    ensure!(listed().await?.len() == bad, "nothing else is parked, though nobody was there for a while");
-    until("it is ready", async || state().await.is_some_and(|(state, _)| state.ends_with("READY"))).await?;
+    until("the bad events are parked", async || listed().await.is_ok_and(|listed| listed.len() >= bad)).await?;
+    ensure!(listed().await?.len() == bad, "other events were parked while the instance was down");
+    until("the handler is ready", async || state().await.is_some_and(|(state, _)| state.ends_with("READY"))).await?;
     drop(serving);
     results(&client, address).await?;
     figures.insert("later".into(), finished_later(&client, address).await?);
     Ok(figures.into())
 }
 
-/// How many events wait for the group, if all owners say so.
+/// Returns the group's total lag, or `None` unless all leaders respond.
 async fn lag(client: &Client) -> Option<u64> {
     let group = client.groups().describe(TOPIC, GROUP).await.ok()?;
     let known = group.cursors.len() == PARTITIONS as usize;
     known.then(|| group.cursors.iter().map(|cursor| cursor.lag).sum())
 }
 
-/// A publisher that waits is told a handler's result, or that it is too long.
-async fn results(client: &Client, at: SocketAddr) -> Result<()> {
+/// Checks that a waiting publisher receives the handler's result, or a reason if the result is too long.
+async fn results/*=>check_results*/(client: &Client, at: SocketAddr) -> Result<()> {
     let _serving = Served::start(at, |pushed| HandleResponse { result: pushed.event, ..handled() }).await?;
     let producer = client.producer(TOPIC).handled(&[GROUP], TIMEOUT).open().await?;
-    let left_out = "its result of 4097 bytes is left out: result_bytes_max is 4096";
-    for (bytes, told_bytes, reason) in [(4_096, 4_096, ""), (4_097, 0, left_out)] {
+    let omitted = "its result of 4097 bytes is left out: result_bytes_max is 4096";
+    for (bytes, result_bytes, reason) in [(4_096, 4_096, ""), (4_097, 0, omitted)] {
         let receipt = producer.send(event("k", vec![b'x'; bytes])).await?.await?;
-        let said = receipt.handled.first().context("the group has handled it")?;
-        let told = (said.outcome(), said.result.len(), said.reason.as_str());
-        ensure!(told == (HandledAs::Acked, told_bytes, reason), "of a result of {bytes} bytes is told: {told:?}");
+        let handling = receipt.handled.first().context("the receipt has no group outcome")?;
+        let actual = (handling.outcome(), handling.result.len(), handling.reason.as_str());
+        ensure!(actual == (HandledAs::Acked, result_bytes, reason), "a result of {bytes} bytes arrived as {actual:?}");
     }
     Ok(())
 }
 
-/// A handler that accepts events and says later, through any node, what has become of them.
-async fn finished_later(client: &Client, at: SocketAddr) -> Result<Value> {
+/// Checks a handler that accepts an event and reports its outcome later, through any node.
+async fn finished_later/*=>check_deferred_finish*/(client: &Client, at: SocketAddr) -> Result<Value> {
     let (tokens_in, mut tokens) = tokio::sync::mpsc::unbounded_channel();
     let _serving = Served::start(at, move |pushed| {
         let _ = tokens_in.send(pushed.token);
@@ -176,12 +177,12 @@ async fn finished_later(client: &Client, at: SocketAddr) -> Result<Value> {
     })
     .await?;
     client.producer(TOPIC).open().await?.send(event("k", "good-later")).await?.await?;
-    let token = tokio::time::timeout(TIMEOUT, tokens.recv()).await?.context("it was pushed")?;
-    until("accepted is not handled", async || lag(client).await == Some(1)).await?;
-    client.handlers().finish(&token, handled()).await.context("finish it")?;
-    until("it is handled once that is said", async || lag(client).await == Some(0)).await?;
+    let token = tokio::time::timeout(TIMEOUT, tokens.recv()).await?.context("the event was not pushed")?;
+    until("the accepted event counts as lag", async || lag(client).await == Some(1)).await?;
+    client.handlers().finish(&token, handled()).await.context("finish the event")?;
+    until("the finished event counts as handled", async || lag(client).await == Some(0)).await?;
     let again = HandleResponse { verdict: Verdict::Retry.into(), ..HandleResponse::default() };
-    let refused = client.handlers().finish(&token, again).await.err().context("it is over")?;
-    ensure!(refused.code() == ErrorCode::FailedPrecondition, "{refused}");
+    let error = client.handlers().finish(&token, again).await.err().context("an event was finished twice")?;
+    ensure!(error.code() == ErrorCode::FailedPrecondition, "{error}");
     Ok(json!("finished"))
 }

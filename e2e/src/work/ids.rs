@@ -1,5 +1,5 @@
-//! Events are sent again and again, through all nodes, by a client without a session. Their ids tell that they are the same,
-//! also to an owner that has just taken over, and after all nodes have been killed.
+//! A client without a producer session resends events through all nodes. Their IDs deduplicate them, even at a new
+//! leader and after all nodes were killed.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use super::{Break, TIMEOUT, kill_an_owner, stored};
 const TOPIC: &str = "payments";
 const EVENTS: usize = 300;
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
-    let window = if how == Some(Break::Ids) { "0s" } else { "10m" };
+    let window = if fault == Some(Break::Ids) { "0s" } else { "10m" };
     weft(&["--server", &nodes[0], "topic", "create", TOPIC, "--partitions", "4", "--dedup-window", window])?;
     let mut clients = Vec::new();
     for node in &nodes {
@@ -47,12 +47,12 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     Ok(json!({ "events": EVENTS }))
 }
 
-fn named(number: usize) -> Event {
+fn named/*=>event_with_id*/(number: usize) -> Event {
     Event { id: number.to_string(), source: "till".into(), ..event(format!("k{number}"), "12 euro") }
 }
 
-/// Sent until there is a receipt: nothing else is asked of the client.
-async fn surely(client: &Client, event: Event) -> Result<Receipt> {
+/// Resends the event until it has a receipt. Deduplication requires nothing else of the client.
+async fn surely/*=>publish_until_acked*/(client: &Client, event: Event) -> Result<Receipt> {
     let began = std::time::Instant::now();
     loop {
         let sent = client.publish(TOPIC, vec![event.clone()], Ack::Committed).await;

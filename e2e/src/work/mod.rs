@@ -1,7 +1,7 @@
-//! Events as work, on one cluster of real processes whose owners are killed in between.
+//! Event processing features, on one cluster of real processes whose partition leaders are killed along the way.
 //!
-//! One check per file: `check` returns figures for the report's JSON line, or says what went wrong. A new check is a
-//! file, a `mod` line and a row of `CHECKS`; what it makes on the cluster has names of its own.
+//! Each file has one `check`, which returns figures for the report or an error. To add a check, add a file, a `mod`
+//! line and a row in `CHECKS`. The checks share the cluster, so each must use its own topic and service names.
 
 mod compression;
 mod filters;
@@ -25,55 +25,55 @@ use weft_sdk::Client;
 use crate::frame;
 use crate::report::Report;
 
-/// How long anything may take that must come about.
+/// The longest wait for anything that must happen.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 type Check = for<'a> fn(&'a mut Cluster, Option<Break>) -> Pin<Box<dyn Future<Output = Result<Value>> + 'a>>;
 
 /// The checks, by name, in the order in which they run.
 const CHECKS: &[(&str, Check)] = &[
-    ("retries", |cluster, how| Box::pin(retries::check(cluster, how))),
-    ("handled", |cluster, how| Box::pin(handled::check(cluster, how))),
-    ("ids", |cluster, how| Box::pin(ids::check(cluster, how))),
-    ("handlers", |cluster, how| Box::pin(handlers::check(cluster, how))),
-    ("filters", |cluster, how| Box::pin(filters::check(cluster, how))),
-    ("observers", |cluster, how| Box::pin(observers::check(cluster, how))),
-    ("requests", |cluster, how| Box::pin(requests::check(cluster, how))),
-    ("schemas", |cluster, how| Box::pin(schemas::check(cluster, how))),
-    ("timers", |cluster, how| Box::pin(timers::check(cluster, how))),
-    ("compression", |cluster, how| Box::pin(compression::check(cluster, how))),
+    ("retries", |cluster, fault| Box::pin(retries::check(cluster, fault))),
+    ("handled", |cluster, fault| Box::pin(handled::check(cluster, fault))),
+    ("ids", |cluster, fault| Box::pin(ids::check(cluster, fault))),
+    ("handlers", |cluster, fault| Box::pin(handlers::check(cluster, fault))),
+    ("filters", |cluster, fault| Box::pin(filters::check(cluster, fault))),
+    ("observers", |cluster, fault| Box::pin(observers::check(cluster, fault))),
+    ("requests", |cluster, fault| Box::pin(requests::check(cluster, fault))),
+    ("schemas", |cluster, fault| Box::pin(schemas::check(cluster, fault))),
+    ("timers", |cluster, fault| Box::pin(timers::check(cluster, fault))),
+    ("compression", |cluster, fault| Box::pin(compression::check(cluster, fault))),
 ];
 
-/// Ways to spoil the checks; each must make one fail.
+/// Faults to inject. Each must make one of the checks fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Break {
-    /// A consumer handles an event that it should refuse.
+    /// A consumer acks an event that it should nack.
     Handle,
-    /// A delayed event is published once more.
+    /// A delayed event is published twice.
     Double,
-    /// A tick is published once more.
+    /// A tick is published twice.
     Tick,
-    /// Events that should expire live for ever.
+    /// Events that should expire have no TTL.
     Ttl,
-    /// A consumer says something else with its acks than its publisher is to hear.
+    /// A consumer acks with a result that its publisher does not expect.
     Outcome,
-    /// The topic does not know the ids of its events.
+    /// The topic has no deduplication window.
     Ids,
-    /// A handler says that it has handled an event, and has not.
+    /// A handler reports an event as handled without handling it.
     Push,
-    /// Requests are replied to with what others want to know.
+    /// Replies contain the wrong value.
     Reply,
     /// The topic has no schema.
     Schema,
-    /// A subscriber's filter lets through what is not wanted.
+    /// A subscriber's filter is too broad.
     Filter,
-    /// An observer begins anew when its owner is killed.
+    /// An observer restarts from the earliest offset after the leader is killed.
     Observe,
     /// Events are published without compression.
     Compress,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -103,11 +103,11 @@ impl Args {
     }
 }
 
-fn named() -> clap::builder::PossibleValuesParser {
+fn named/*=>check_names*/() -> clap::builder::PossibleValuesParser {
     CHECKS.iter().map(|(name, _)| *name).collect::<Vec<_>>().into()
 }
 
-/// Runs the checks one after another; one that fails does not hold up the rest.
+/// Runs the checks one after another. A failure does not prevent the remaining checks.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = frame::report("work", args.frame.how);
     match Cluster::start_with(3, &[("WEFT_EVENTS__SCHEDULE_INTERVAL_MIN", "100ms")]).await {
@@ -133,30 +133,30 @@ async fn check(cluster: &mut Cluster, args: &Args, report: &mut Report) -> Resul
     Ok(())
 }
 
-/// Kills the node that owns a topic's first partition, and starts it again.
-async fn kill_an_owner(cluster: &mut Cluster, client: &Client, topic: &str) -> Result<()> {
+/// Kills and restarts the leader of a topic's first partition.
+async fn kill_an_owner/*=>restart_leader*/(cluster: &mut Cluster, client: &Client, topic: &str) -> Result<()> {
     let index = owner_of(cluster, client, topic, 0).await?;
     cluster.kill(index)?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.start_node(index)
 }
 
-/// Which node owns a partition, once one does.
-async fn owner_of(cluster: &Cluster, client: &Client, topic: &str, partition: u32) -> Result<usize> {
+/// Waits until a partition has a leader, and returns the index of that node.
+async fn owner_of/*=>leader_of*/(cluster: &Cluster, client: &Client, topic: &str, partition: u32) -> Result<usize> {
     let names = cluster.names();
-    found("the partition has an owner", async || {
-        let places = client.topics().describe(topic).await.ok()?.partitions;
-        let owner = places.into_iter().find(|place| place.partition == partition)?.owner;
+    found("the partition has a leader", async || {
+        let partitions = client.topics().describe(topic).await.ok()?.partitions;
+        let owner = partitions.into_iter().find(|described_partition| described_partition.partition == partition)?.owner;
         names.iter().position(|name| *name == owner)
     })
     .await
 }
 
-/// How many events a topic has had, once the owners of all its partitions say so.
-async fn stored(client: &Client, topic: &str) -> Result<u64> {
-    found("all owners say how much they have", async || {
+/// Waits until all leaders report their end offsets, and returns the sum.
+async fn stored/*=>stored_count*/(client: &Client, topic: &str) -> Result<u64> {
+    found("all leaders report their end offsets", async || {
         let described = client.topics().describe(topic).await.ok()?;
-        let ends: Vec<u64> = described.partitions.iter().filter_map(|place| place.end_offset).collect();
+        let ends: Vec<u64> = described.partitions.iter().filter_map(|described_partition| described_partition.end_offset).collect();
         (ends.len() == described.topic?.partitions as usize).then(|| ends.iter().sum::<u64>())
     })
     .await
@@ -166,14 +166,14 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) -> Result<()> {
     found(what, async || holds().await.then_some(())).await
 }
 
-/// Waits until something is found.
-async fn found<T>(what: &str, find: impl AsyncFn() -> Option<T>) -> Result<T> {
+/// Polls `find` until it returns a value. `what` describes the condition in the timeout error.
+async fn found/*=>wait_for*/<T>(what: &str, find: impl AsyncFn() -> Option<T>) -> Result<T> {
     let began = Instant::now();
     loop {
         if let Some(found) = find().await {
             return Ok(found);
         }
-        ensure!(began.elapsed() < TIMEOUT, "after {TIMEOUT:?} it is not so that {what}");
+        ensure!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

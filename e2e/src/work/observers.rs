@@ -1,5 +1,5 @@
-//! Observers that share a feed cost the links no more than one. When the owner is killed each of them goes on where it was, and
-//! their names are remembered once they have gone.
+//! Observers that share a feed use no more link bandwidth than one observer. When a leader is killed, each resumes at
+//! its position. Their names stay listed after they disconnect.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,14 +14,14 @@ use super::{Break, TIMEOUT, kill_an_owner, owner_of, until};
 
 const TOPIC: &str = "scores";
 const PARTITIONS: u32 = 4;
-/// Observers at one node.
+/// The number of observers, all at one node.
 const OBSERVERS: usize = 30;
-/// While the links are measured.
+/// The number of events published while link traffic is measured.
 const EVENTS: usize = 10_000;
-/// So many of them at a time: an observer that is further behind than the shared feed holds reads on its own.
-const ROUND: usize = 1_000;
-/// Before the kill, and after it.
-const MORE: usize = 500;
+/// Events are published in chunks of this size, because an observer that falls behind the shared feed reads on its own.
+const ROUND/*=>CHUNK*/: usize = 1_000;
+/// The number of events published before the kill, and again after it.
+const MORE/*=>FAILOVER_EVENTS*/: usize = 500;
 const EVENT_BYTES: usize = 1_000;
 /// Bytes that the observers' node receives over links, per byte of events. Other nodes own most partitions, and their
 /// events arrive twice: once for the replica, and once for all observers together.
@@ -30,19 +30,19 @@ const RATIO_MAX: f64 = 4.0;
 /// Links update their byte counters only every 5 s, at the next liveness check.
 const COUNTER_LAG: Duration = Duration::from_secs(7);
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
-    client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
+    client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
     let node = node_with_fewest_partitions(cluster, &client).await?;
-    let there = Client::connect([&cluster.addresses()[node]]).await?;
+    let node_client = Client::connect([&cluster.addresses()[node]]).await?;
     let mut observers = Vec::new();
     for number in 0..OBSERVERS {
         let name = format!("board-{number}");
-        observers.push(there.subscriber(TOPIC).start(StartAt::Now).name(&name).observe().await?);
+        observers.push(node_client.subscriber(TOPIC).start(StartAt::Now).name(&name).observe().await?);
     }
     let listed = async || client.topics().describe(TOPIC).await.map(|topic| topic.observers).unwrap_or_default();
     let all_connected = async || {
-        // One that has gone on at another node is listed once for each partition.
+        // An observer that has resumed at another node is listed once per partition.
         let connected = listed().await.into_iter().filter(|observer| observer.since_ms > 0);
         connected.map(|observer| observer.name).collect::<BTreeSet<_>>().len() == OBSERVERS
     };
@@ -66,8 +66,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
 
     publish(&producer, EVENTS..EVENTS + MORE).await?;
     kill_an_owner(cluster, &client, TOPIC).await?;
-    if how == Some(Break::Observe) {
-        observers[0] = there.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
+    if fault == Some(Break::Observe) {
+        observers[0] = node_client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
     }
     publish(&producer, EVENTS + MORE..EVENTS + 2 * MORE).await?;
     for observer in &mut observers {
@@ -75,7 +75,7 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     }
     until("all observers are listed again", &all_connected).await?;
     drop(observers);
-    until("they are remembered", async || {
+    until("all observers are listed as disconnected", async || {
         listed().await.iter().filter(|observer| observer.since_ms == 0 && observer.seen_ms > 0).count() == OBSERVERS
     })
     .await?;
@@ -98,13 +98,13 @@ async fn publish(producer: &Producer, numbers: Range<usize>) -> Result<()> {
     producer.flush().await.context("publish").map(drop)
 }
 
-/// The next events are these, each once.
-async fn sees(observer: &mut Observer, numbers: Range<usize>) -> Result<()> {
+/// Checks that the observer's next events are exactly `numbers`, each once.
+async fn sees/*=>expect_events*/(observer: &mut Observer, numbers: Range<usize>) -> Result<()> {
     let mut missing: BTreeSet<usize> = numbers.collect();
     while !missing.is_empty() {
         let next = tokio::time::timeout(TIMEOUT, observer.next()).await;
         let observed = next.with_context(|| format!("an observer misses {} events", missing.len()))??;
-        let number = observed.context("it goes on")?.event()?.id.parse()?;
+        let number = observed.context("the subscription ended")?.event()?.id.parse()?;
         ensure!(missing.remove(&number), "an observer sees event {number} twice");
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! A group's consumers refuse some events, which are tried again, given up, listed, and tried once more, while the owner of a
-//! partition is killed.
+//! A group's consumers nack some events, which are retried, dead-lettered, listed and redelivered, while a partition's
+//! leader is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,25 +16,25 @@ const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 const PARTITIONS: u32 = 4;
 const EVENTS: usize = 4_000;
-/// One event of so many is never handled.
+/// One in this many events is always nacked.
 const BAD_EVERY: usize = 20;
 const MAX_DELIVERIES: u32 = 3;
 const REASON: &str = "no such customer";
 
-/// What consumers have seen: how often each event was refused, and what was handled.
+/// The number of nacks of each event, and the events that were acked.
 #[derive(Default)]
-struct Seen {
-    refused: BTreeMap<String, u32>,
+struct Seen/*=>ConsumerRecords*/ {
+    refused/*=>nacked*/: BTreeMap<String, u32>,
     handled: BTreeSet<String>,
 }
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
-    client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
+    client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
     let seen = Arc::new(Mutex::new(Seen::default()));
-    let consumers: Vec<_> = (0..2).map(|_| tokio::spawn(consume(client.clone(), how, seen.clone()))).collect();
-    until("the group is there", async || client.groups().describe(TOPIC, GROUP).await.is_ok()).await?;
+    let consumers: Vec<_> = (0..2).map(|_| tokio::spawn(consume(client.clone(), fault, seen.clone()))).collect();
+    until("the group exists", async || client.groups().describe(TOPIC, GROUP).await.is_ok()).await?;
     let settings = GroupSettings {
         max_deliveries: Some(MAX_DELIVERIES),
         backoff_first_ms: Some(50),
@@ -61,14 +61,14 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         let known = description.cursors.len() == PARTITIONS as usize;
         known.then(|| description.cursors.iter().map(|cursor| cursor.lag).sum::<u64>())
     };
-    until("all is handled or parked", async || lag().await == Some(0)).await?;
+    until("all events are handled or parked", async || lag().await == Some(0)).await?;
     figures.insert("settled_s".into(), began.elapsed().as_secs_f64().into());
     until("all that was given up is in the dead-letter topic", async || {
         parked(&nodes[0]).is_ok_and(|it| it.len() >= bad)
     })
     .await?;
     let listed = parked(&nodes[0])?;
-    ensure!(listed.len() == bad, "{} events are parked, {bad} were given up", listed.len());
+    ensure!(listed.len() == bad, "{} events are parked, expected {bad}", listed.len());
     for event in &listed {
         let failures = event["failures"].as_u64();
         ensure!(failures == Some(u64::from(MAX_DELIVERIES)), "{event} was parked after {failures:?} failures");
@@ -76,10 +76,10 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     {
         let seen = seen.lock().expect("no consumer panics");
         ensure!(seen.handled.len() == EVENTS - bad, "{} events are handled", seen.handled.len());
-        // A nack that dies with its owner is not counted, and the event comes once more.
-        let often = seen.refused.values().filter(|refused| **refused > MAX_DELIVERIES).count();
-        figures.insert("refused_more_often".into(), often.into());
-        ensure!(often < bad / 2, "{often} of {bad} events were given out more than {MAX_DELIVERIES} times");
+        // A nack that is lost with its leader is not counted, so that event is delivered an extra time.
+        let excess = seen.refused.values().filter(|nacks| **nacks > MAX_DELIVERIES).count();
+        figures.insert("refused_more_often".into(), excess.into());
+        ensure!(excess < bad / 2, "{excess} of {bad} events were delivered more than {MAX_DELIVERIES} times");
     }
     figures.insert("parked".into(), listed.len().into());
     for consumer in consumers {
@@ -91,18 +91,18 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     Ok(figures.into())
 }
 
-/// One of those that were given up is shown, and taken off the list.
-fn dropped(node: &str, listed: &[Value]) -> Result<()> {
-    // The last failure of some was a consumer that was lost with its owner.
-    let refused = listed.iter().filter(|event| event["reason"] == REASON);
-    ensure!(refused.clone().count() > listed.len() / 2, "not why they were refused: {listed:?}");
-    let one = refused.clone().next().context("some were refused")?;
-    let place = format!("{}/{}", one["partition"], one["offset"]);
-    let group = |command| weft(&["--server", node, "group", "parked", command, TOPIC, GROUP, &place, "--json"]);
-    let shown: Value = serde_json::from_str(&group("show")?)?;
-    let origin = &shown["headers"]["weft-origin-topic"];
-    ensure!(origin == TOPIC && shown["data"].as_str().is_some_and(|data| data.starts_with("bad")), "{shown}");
-    let key = one["key"].as_str().context("it has a key")?;
+/// Shows one dead-lettered event, finds it with a filter, and drops it from the list.
+fn dropped/*=>check_show_and_drop*/(node: &str, listed: &[Value]) -> Result<()> {
+    // For some events, the last failure was not a nack but a consumer disconnected by the kill.
+    let nacked = listed.iter().filter(|event| event["reason"] == REASON);
+    ensure!(nacked.clone().count() > listed.len() / 2, "too few events have the nack's reason: {listed:?}");
+    let one = nacked.clone().next().context("no event has the nack's reason")?;
+    let position = format!("{}/{}", one["partition"], one["offset"]);
+    let group = |command| weft(&["--server", node, "group", "parked", command, TOPIC, GROUP, &position, "--json"]);
+    let event_json: Value = serde_json::from_str(&group("show")?)?;
+    let origin = &event_json["headers"]["weft-origin-topic"];
+    ensure!(origin == TOPIC && event_json["data"].as_str().is_some_and(|data| data.starts_with("bad")), "{event_json}");
+    let key = one["key"].as_str().context("the event has no key")?;
     let filter = format!("key = {key}");
     let matching = weft(&["--server", node, "group", "parked", "list", TOPIC, GROUP, "--filter", &filter, "--json"])?;
     let matching: Vec<Value> = serde_json::from_str(&matching)?;
@@ -112,21 +112,21 @@ fn dropped(node: &str, listed: &[Value]) -> Result<()> {
     let left = parked(node)?;
     ensure!(
         left.len() == listed.len() - 1 && !left.contains(one),
-        "{place} was dropped, and {} are listed",
+        "{position} was dropped, and {} are listed",
         left.len()
     );
     Ok(())
 }
 
-/// Handles what is good, and refuses the rest.
-async fn consume(client: Client, how: Option<Break>, seen: Arc<Mutex<Seen>>) -> Result<()> {
+/// Acks good events, and nacks the others.
+async fn consume(client: Client, fault: Option<Break>, seen: Arc<Mutex<Seen>>) -> Result<()> {
     let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
     loop {
         let delivery = consumer.next().await?;
         let data = String::from_utf8_lossy(&delivery.event.data).into_owned();
-        let spoiled = how == Some(Break::Handle) && data == "bad-0";
+        let is_injected = fault == Some(Break::Handle) && data == "bad-0";
         let mut seen = seen.lock().expect("no consumer panics");
-        if data.starts_with("good") || spoiled {
+        if data.starts_with("good") || is_injected {
             seen.handled.insert(data);
             delivery.handle.ack();
         } else {
@@ -136,13 +136,13 @@ async fn consume(client: Client, how: Option<Break>, seen: Arc<Mutex<Seen>>) -> 
     }
 }
 
-/// What the command line lists as given up.
+/// Returns the dead-lettered events that the command line lists.
 fn parked(node: &str) -> Result<Vec<Value>> {
     Ok(serde_json::from_str(&weft(&["--server", node, "group", "parked", "list", TOPIC, GROUP, "--json"])?)?)
 }
 
-/// All that was given up is given out once more, to this group, and now it is handled.
-async fn retried(client: &Client, node: &str, bad: usize) -> Result<()> {
+/// Checks that retrying the dead-lettered events redelivers all of them, without appending them to the topic again.
+async fn retried/*=>check_retry_all*/(client: &Client, node: &str, bad: usize) -> Result<()> {
     weft(&["--server", node, "group", "parked", "retry", TOPIC, GROUP, "--all"])?;
     let left = parked(node)?;
     ensure!(left.is_empty(), "{} events are still listed", left.len());
@@ -150,10 +150,10 @@ async fn retried(client: &Client, node: &str, bad: usize) -> Result<()> {
     let mut again = BTreeSet::new();
     while again.len() < bad {
         let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await;
-        let delivery = delivery.with_context(|| format!("{} of {bad} events came once more", again.len()))??;
+        let delivery = delivery.with_context(|| format!("{} of {bad} events were redelivered", again.len()))??;
         let data = String::from_utf8_lossy(&delivery.event.data).into_owned();
-        ensure!(data.starts_with("bad"), "{data} came once more");
-        // Where that fails the owner has changed, and the event comes again.
+        ensure!(data.starts_with("bad"), "{data} was redelivered");
+        // If the ack fails, the leader has changed and the event will be redelivered.
         if delivery.handle.ack_confirmed().await.is_ok() {
             again.insert(data);
         }
@@ -164,15 +164,15 @@ async fn retried(client: &Client, node: &str, bad: usize) -> Result<()> {
     while observer.next().await?.is_some() {
         stored += 1;
     }
-    ensure!(stored == EVENTS, "{stored} events are in the topic: nobody else is given them once more");
+    ensure!(stored == EVENTS, "{stored} events are in the topic, so other subscribers would see the retries");
     Ok(())
 }
 
-/// A dead-letter topic that was deleted is there again once something is given up.
-async fn made_again(client: &Client, node: &str) -> Result<()> {
+/// Checks that a deleted dead-letter topic is recreated when the next event is dead-lettered.
+async fn made_again/*=>check_topic_recreated*/(client: &Client, node: &str) -> Result<()> {
     weft(&["--server", node, "topic", "delete", &format!("{TOPIC}.{GROUP}.parked"), "--yes"])?;
     client.producer(TOPIC).open().await?.send(event("k", "bad-last")).await?.await?;
     let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
-    tokio::time::timeout(TIMEOUT, consumer.next()).await.context("it is given out")??.handle.park(REASON);
-    until("it is parked", async || parked(node).is_ok_and(|listed| listed.len() == 1)).await
+    tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for the delivery")??.handle.park(REASON);
+    until("the event is parked", async || parked(node).is_ok_and(|listed| listed.len() == 1)).await
 }

@@ -1,5 +1,5 @@
-//! Delayed events, times to live and a schedule, while the owner of their partitions is killed: each event comes once and in time,
-//! none that was cancelled, and the schedule leaves no tick out.
+//! Delayed events, TTLs and a schedule, while their partitions' leader is killed. Each event is stored once and not
+//! early, no cancelled event is stored, and the schedule skips no tick.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,21 +16,21 @@ const TOPIC: &str = "reminders";
 const PULSES: &str = "pulses";
 const PARTITIONS: u32 = 4;
 const EVENTS: usize = 2_000;
-/// One event of so many is cancelled.
+/// One in this many events is cancelled.
 const CANCEL_EVERY: usize = 40;
-/// So many are cancelled at a time.
+/// The number of concurrent cancellations.
 const CANCELS: usize = 16;
-/// The events are due within this time, from `FIRST` on: all are published by then, also on a slow machine.
+/// The events are due within `SPREAD`, starting after `FIRST_DUE`. All are published by then, even on a slow machine.
 const SPREAD: Duration = Duration::from_secs(6);
-const FIRST: Duration = Duration::from_secs(12);
+const FIRST/*=>FIRST_DUE*/: Duration = Duration::from_secs(12);
 /// The schedule's interval.
-const EVERY_MS: u64 = 200;
+const EVERY_MS/*=>INTERVAL_MS*/: u64 = 200;
 
-pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
+pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     for topic in [TOPIC, PULSES] {
-        client.topics().create(topic, PARTITIONS).await.context("make a topic")?;
+        client.topics().create(topic, PARTITIONS).await.context("create a topic")?;
     }
     refusals(&nodes[0])?;
     let every = format!("{EVERY_MS}ms");
@@ -48,27 +48,27 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         "1000",
     ])?;
     let due = tokio::time::Instant::now() + FIRST;
-    let cancelled = delay(&client).await.context("publish what is delayed")?;
+    let cancelled = delay(&client).await.context("publish the delayed events")?;
     let far = far_ticket(&client).await?;
-    // There is time for it until the first of them is due.
-    let expired = expiring(cluster, &client, how).await?;
+    // This fits in the time before the first delayed event is due.
+    let expired = expiring(cluster, &client, fault).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     tokio::time::sleep_until(due + SPREAD / 4).await;
     kill_the_owner(cluster, &client).await?;
 
-    let wanted = EVENTS - cancelled.len() + usize::from(how == Some(Break::Double));
-    if how == Some(Break::Double) {
+    let expected = EVENTS - cancelled.len() + usize::from(fault == Some(Break::Double));
+    if fault == Some(Break::Double) {
         // Event 0 has been cancelled, so its copy would not be a duplicate.
         client.producer(TOPIC).open().await?.send(event("k", "1")).await?.await?;
     }
-    until("all that was delayed is stored", async || {
+    until("all delayed events are stored", async || {
         let stored = observe(&client, TOPIC).await;
-        stored.is_ok_and(|stored| stored.len() >= wanted)
+        stored.is_ok_and(|stored| stored.len() >= expected)
     })
     .await?;
     let lateness = delivered_once(&client, &cancelled).await?;
     cancel_by_hand(&nodes[0], &far).await?;
-    let ticks = dense(&client, how).await.context("the schedule's ticks")?;
+    let ticks = dense(&client, fault).await.context("the schedule's ticks")?;
     let within = |share: f64| lateness[((lateness.len() - 1) as f64 * share) as usize];
     Ok(json!({
         "late_ms_p50": within(0.5), "late_ms_p90": within(0.9), "late_ms_max": within(1.0), "ticks": ticks,
@@ -81,29 +81,29 @@ fn wall_ms() -> i64 {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// What makes no schedule is refused, and it is said why.
-fn refusals(node: &str) -> Result<()> {
+/// Checks that invalid schedules are rejected with the reason.
+fn refusals/*=>check_invalid_schedules*/(node: &str) -> Result<()> {
     let cases = [
         (&["--cron", "0 0 30 2 *"][..], "never fires"),
         (&["--cron", "* * * * * *", "--time-zone", "Mars/Olympus"], "time_zone"),
         (&["--every", "1ms"], "schedule_interval_min"),
         (&["--cron", "0 25 * * *"], "cron.expression"),
     ];
-    for (when, why) in cases {
+    for (when, expected_text) in cases {
         let args = [&["--server", node, "schedule", "create", "bad", "--topic", PULSES][..], when].concat();
-        let said = weft(&args).err().with_context(|| format!("{when:?} makes no schedule"))?.to_string();
-        ensure!(said.contains(why), "{when:?}: {said:?} does not say {why:?}");
+        let message = weft(&args).err().with_context(|| format!("{when:?} was accepted"))?.to_string();
+        ensure!(message.contains(expected_text), "{when:?}: {message:?} does not contain {expected_text:?}");
     }
     Ok(())
 }
 
-/// A group that comes late is not given what is over, by whichever owner. Returns how many events it skipped.
-async fn expiring(cluster: &mut Cluster, client: &Client, how: Option<Break>) -> Result<u64> {
+/// Checks that a late group skips expired events, also after a leader change. Returns the number of skipped events.
+async fn expiring/*=>check_expiry*/(cluster: &mut Cluster, client: &Client, fault: Option<Break>) -> Result<u64> {
     let topic = "offers";
     client.topics().create(topic, 1).await?;
     let producer = client.producer(topic).open().await?;
     for number in 0..20 {
-        let ttl_s = if how == Some(Break::Ttl) { 0 } else { number % 2 };
+        let ttl_s = if fault == Some(Break::Ttl) { 0 } else { number % 2 };
         producer.push(Event { ttl_s, ..event("k", number.to_string()) }).await?;
     }
     producer.close().await?;
@@ -111,10 +111,10 @@ async fn expiring(cluster: &mut Cluster, client: &Client, how: Option<Break>) ->
     let mut consumer = client.subscriber(topic).group("late").await?;
     let mut acked = 0;
     while acked < 10 {
-        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("an event without an end")??;
+        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for an event without a TTL")??;
         let number: usize = String::from_utf8_lossy(&delivery.event.data).parse()?;
         ensure!(number == acked * 2, "{number} came in place of {}", acked * 2);
-        // Where that fails the owner has changed, and the event comes again.
+        // If the ack fails, the leader has changed and the event will be redelivered.
         if delivery.handle.ack_confirmed().await.is_err() {
             continue;
         }
@@ -129,13 +129,13 @@ async fn expiring(cluster: &mut Cluster, client: &Client, how: Option<Break>) ->
         group.cursors.first().filter(|cursor| cursor.lag == 0).map(|cursor| cursor.expired)
     };
     let expired = found("the group has skipped the rest", settled).await?;
-    ensure!(expired == 10, "{expired} events are said to have expired");
-    ensure!(observe(client, topic).await?.len() == 20, "an observer sees them all");
+    ensure!(expired == 10, "{expired} events are reported as expired");
+    ensure!(observe(client, topic).await?.len() == 20, "an observer must still see the expired events");
     Ok(expired)
 }
 
-/// Publishes what is delayed, and cancels some of it: their numbers.
-async fn delay(client: &Client) -> Result<Vec<usize>> {
+/// Publishes the delayed events and cancels some. Returns the numbers of the cancelled events.
+async fn delay/*=>publish_delayed*/(client: &Client) -> Result<Vec<usize>> {
     let producer = client.producer(TOPIC).linger(Duration::from_millis(1)).open().await?;
     let now = wall_ms() + FIRST.as_millis() as i64;
     let step = SPREAD.as_millis() as usize;
@@ -149,7 +149,7 @@ async fn delay(client: &Client) -> Result<Vec<usize>> {
     let mut tickets = Vec::new();
     for (number, receipt) in receipts {
         let receipt = receipt.await?;
-        let ticket = receipt.ticket.with_context(|| format!("event {number} has a ticket"))?;
+        let ticket = receipt.ticket.with_context(|| format!("event {number} has no ticket"))?;
         if number % CANCEL_EVERY == 0 {
             tickets.push((number, receipt.partition, ticket));
         }
@@ -159,32 +159,32 @@ async fn delay(client: &Client) -> Result<Vec<usize>> {
         async move { anyhow::Ok((number, schedules.cancel(TOPIC, partition, ticket).await?.state())) }
     });
     let states: Vec<_> = stream::iter(cancelling).buffer_unordered(CANCELS).try_collect().await?;
-    // One that was due already is delivered as the others are.
+    // An event that was already due cannot be cancelled, and is delivered like the others.
     let cancelled: Vec<usize> =
         states.into_iter().filter(|(_, state)| *state == TicketState::Cancelled).map(|(number, _)| number).collect();
     ensure!(cancelled.len() > EVENTS / CANCEL_EVERY / 2, "{} events were cancelled in time", cancelled.len());
     Ok(cancelled)
 }
 
-/// The ticket of an event that is not due within this check, as the command line takes it.
+/// Publishes an event that is due long after the check, and returns its ticket in the command line's format.
 async fn far_ticket(client: &Client) -> Result<String> {
     let event = Event { deliver_at_ms: wall_ms() + 86_400_000, ..event("k", "tomorrow") };
     let receipt = client.producer(TOPIC).open().await?.send(event).await?.await?;
     Ok(format!("{}/{}", receipt.partition, receipt.ticket.context("a ticket")?))
 }
 
-/// It has outlived the kills, and ends as a cancellation.
-async fn cancel_by_hand(node: &str, ticket: &str) -> Result<()> {
-    let ask = |command| weft(&["--server", node, "event", "ticket", command, TOPIC, ticket, "--json"]);
-    until("the node is back", async || ask("show").is_ok()).await?;
+/// Checks that the ticket has survived the kills, and cancels it with the command line.
+async fn cancel_by_hand/*=>check_cancel_command*/(node: &str, ticket: &str) -> Result<()> {
+    let cli = |command| weft(&["--server", node, "event", "ticket", command, TOPIC, ticket, "--json"]);
+    until("the node is back", async || cli("show").is_ok()).await?;
     for (command, state) in [("show", "waiting"), ("cancel", "cancelled"), ("show", "cancelled")] {
-        let said: Value = serde_json::from_str(&ask(command)?)?;
-        ensure!(said["state"] == state, "weft event ticket {command} says {said}, not {state}");
+        let output: Value = serde_json::from_str(&cli(command)?)?;
+        ensure!(output["state"] == state, "weft event ticket {command} printed {output}, not {state}");
     }
     Ok(())
 }
 
-async fn kill_the_owner(cluster: &mut Cluster, client: &Client) -> Result<()> {
+async fn kill_the_owner/*=>restart_schedule_leader*/(cluster: &mut Cluster, client: &Client) -> Result<()> {
     let schedule = client.schedules().describe("pulse").await?;
     let index = owner_of(cluster, client, PULSES, schedule.partition).await?;
     cluster.kill(index)?;
@@ -192,7 +192,7 @@ async fn kill_the_owner(cluster: &mut Cluster, client: &Client) -> Result<()> {
     cluster.start_node(index)
 }
 
-/// All that is stored, with the log time of each.
+/// Returns all stored events with their log times.
 async fn observe(client: &Client, topic: &str) -> Result<Vec<(Event, i64)>> {
     let mut observer = client.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
     let mut stored = Vec::new();
@@ -206,8 +206,9 @@ async fn observe(client: &Client, topic: &str) -> Result<Vec<(Event, i64)>> {
     Ok(stored)
 }
 
-/// How late each event was stored, in milliseconds, sorted.
-async fn delivered_once(client: &Client, cancelled: &[usize]) -> Result<Vec<i64>> {
+/// Checks that each event that was not cancelled is stored once and not early. Returns the delays in milliseconds,
+/// sorted.
+async fn delivered_once/*=>check_delivered_once*/(client: &Client, cancelled: &[usize]) -> Result<Vec<i64>> {
     let mut times = BTreeMap::<usize, u32>::new();
     let mut lateness = Vec::new();
     for (event, log_time) in observe(client, TOPIC).await? {
@@ -222,15 +223,16 @@ async fn delivered_once(client: &Client, cancelled: &[usize]) -> Result<Vec<i64>
         anyhow::bail!("event {number} is there {times} times");
     }
     ensure!(cancelled.iter().all(|number| !times.contains_key(number)), "a cancelled event was delivered");
-    ensure!(times.len() == EVENTS - cancelled.len(), "{} events are there", times.len());
+    ensure!(times.len() == EVENTS - cancelled.len(), "{} events are stored", times.len());
     lateness.sort_unstable();
     Ok(lateness)
 }
 
-/// Ends the schedule. Its ticks have the numbers from 1 on, each once, and a constant distance. Returns how many there are.
-async fn dense(client: &Client, how: Option<Break>) -> Result<usize> {
+/// Deletes the schedule, and checks that its ticks are numbered consecutively from 1 and evenly spaced. Returns their
+/// number.
+async fn dense/*=>check_ticks*/(client: &Client, fault: Option<Break>) -> Result<usize> {
     client.schedules().delete("pulse").await?;
-    if how == Some(Break::Tick) {
+    if fault == Some(Break::Tick) {
         let (copy, _) = observe(client, PULSES).await?.pop().context("a tick")?;
         client.producer(PULSES).open().await?.send(copy).await?.await?;
     }

@@ -108,14 +108,14 @@ async fn create_handlers(client: &Client, dice: &mut Dice, instance: &str) -> Re
 /// Each service has a setting that keeps it in the registry without instances.
 async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Result<()> {
     let services = client.services();
-    let speaks = ThriftInstance {
+    let wire_format = ThriftInstance {
         protocol: ThriftProtocol::Compact.into(),
         transport: ThriftTransport::Framed.into(),
         ..ThriftInstance::default()
     };
     let routes = ["http://shop.example/cart", "http://*/basket"];
     services.instance("greeter", instance).grpc_services(["weft.demo.v1.Greeter"]).register_once().await?;
-    services.instance("thrift:Cart", instance).thrift(speaks).register_once().await?;
+    services.instance("thrift:Cart", instance).thrift(wire_format).register_once().await?;
     services.instance("http:shop", instance).grpc_services(routes).register_once().await?;
 
     let list = |dice: &mut Dice, entry: &str| dice.flip().then(|| vec![entry.to_owned()]);

@@ -82,7 +82,7 @@ impl Frontend for GrpcPublishStream {
         let open = PublishOpen { topic: publish.topic.into(), ack: publish.ack.into(), ..PublishOpen::default() };
         let mut call = GrpcCall::start(address, "PublishStream", &request(Frame::Open(open)), false).await?;
         let events = PublishEvents { first_request_id: 0, events: publish.events.to_vec() };
-        // If the node has already ended the call, its status says why.
+        // If the node has already ended the call, its status has the reason.
         let _ = call.send(&request(Frame::Events(events))).and_then(|()| call.close_requests());
 
         let mut results = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! `e2e/python/hello.thrift` for the crate `thrift`, as its compiler would write it, but for one way to read and write all structs.
+//! `e2e/python/hello.thrift` for the `thrift` crate. It follows the compiler's output, except that one generic reader
+//! and writer handle all structs.
 
 use std::collections::BTreeMap;
 
@@ -28,15 +29,15 @@ impl Value {
     }
 }
 
-/// What the server throws when it is asked to refuse.
+/// Returns the exception that the server throws for the argument `refuse`.
 pub(super) fn refusal() -> Value {
     Value::Struct([(1, Value::Number(7)), (2, Value::Text("asked to refuse".to_owned()))].into())
 }
 
-/// Calls `say`: its result is field 0 if it has answered, and 1 if it has refused.
+/// Calls `say`. The result has field 0 on success, and field 1 for the declared exception.
 ///
 /// # Errors
-/// An exception of Thrift's own, or what is wrong with the connection.
+/// An application exception, or a transport error.
 pub(super) fn say(
     input: &mut dyn TInputProtocol,
     output: &mut dyn TOutputProtocol,
@@ -51,7 +52,7 @@ pub(super) fn say(
     Ok(result)
 }
 
-/// Calls `note`, which has no answer.
+/// Calls the oneway method `note`.
 pub(super) fn note(output: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     send(output, "note", TMessageType::OneWay, &[(1, Value::Text("rust".into()))].into())
 }
@@ -97,10 +98,10 @@ fn read(input: &mut dyn TInputProtocol) -> thrift::Result<Fields> {
     Ok(fields)
 }
 
-/// The server's side.
+/// The server's processor.
 pub(super) struct Hello {
-    /// It leaves out what it is to answer.
-    pub(super) spoiled: bool,
+    /// Whether to return empty strings instead of echoing the argument.
+    pub(super) spoiled/*=>is_faulty*/: bool,
 }
 
 impl TProcessor for Hello {
@@ -108,19 +109,19 @@ impl TProcessor for Hello {
         let called = input.read_message_begin()?;
         let mut arguments = read(input)?;
         input.read_message_end()?;
-        let answer = |kind| TMessageIdentifier::new(called.name.clone(), kind, called.sequence_number);
+        let response_header = |kind| TMessageIdentifier::new(called.name.clone(), kind, called.sequence_number);
         match called.name.as_str() {
             "note" => return Ok(()),
             "say" => {
                 let data = arguments.remove(&2).filter(|_| !self.spoiled).unwrap_or(Value::Text(String::new()));
                 let refuses = data == Value::Text("refuse".to_owned());
-                output.write_message_begin(&answer(TMessageType::Reply))?;
+                output.write_message_begin(&response_header(TMessageType::Reply))?;
                 write(output, &[if refuses { (1, refusal()) } else { (0, data) }].into())?;
             }
             unknown => {
                 let message = format!("unknown function {unknown}");
                 let error = ApplicationError::new(ApplicationErrorKind::UnknownMethod, message);
-                output.write_message_begin(&answer(TMessageType::Exception))?;
+                output.write_message_begin(&response_header(TMessageType::Exception))?;
                 Error::write_application_error_to_out_protocol(&error, output)?;
             }
         }

@@ -1,4 +1,4 @@
-//! The Thrift libraries of Node.js and Rust: clients and servers in each of their ways to speak.
+//! Clients and servers of the Node.js and Rust Thrift libraries, in each protocol and transport that they support.
 
 mod hello;
 mod rust;
@@ -12,7 +12,8 @@ use super::register;
 use crate::python::{Client, Python};
 use crate::report::Case;
 
-/// The ways to speak of npm's servers. The client has no THeader: npm's never writes it.
+/// The formats of the Node.js servers. The Node.js client does not use THeader, because the npm library never writes
+/// it.
 const NODE: [&str; 7] = [
     "binary,framed",
     "binary,unframed",
@@ -23,25 +24,25 @@ const NODE: [&str; 7] = [
     "header,framed",
 ];
 const NODE_JSON: [&str; 3] = ["json,framed", "json,unframed", "json,http"];
-/// Clients in Node.js speak in 6 ways to one server in Python and 4 in Rust, and in 3 ways JSON to 4 servers; those in Rust in 4
-/// ways to one in Python and 7 in Node.js.
+/// Node.js clients use 6 formats with one Python and 4 Rust servers, and 3 JSON formats with 4 servers. Rust clients
+/// use 4 formats with one Python and 7 Node.js servers.
 pub(super) const CASES: usize = 6 * 5 + 3 * 4 + 4 * 8;
-/// A string that goes through links in many pieces.
+/// The size of a string that is split into many frames on links.
 const LARGE: usize = 256 << 10;
 
-/// A server in Node.js.
+/// The format and port that a Node.js server prints.
 #[derive(Deserialize)]
-struct Listening {
+struct Listening/*=>NodeServer*/ {
     way: String,
     port: u16,
 }
 
-/// Runs all of them: clients at `door`, servers at home at `node`, beside the servers in Python that are there. `spoiled`: what
-/// these servers answer is wrong.
-pub(super) fn check(python: &Python, node: &str, door: &str, spoiled: bool) -> Result<Vec<Case>> {
-    let _servers = serve(python, node, spoiled)?;
+/// Runs all cases, with clients that connect to `address` and servers whose home is `node`. The Python servers must
+/// already be registered. With `is_faulty`, the new servers return wrong responses.
+pub(super) fn check(python: &Python, node: &str, address: &str, is_faulty: bool) -> Result<Vec<Case>> {
+    let _servers = serve(python, node, is_faulty)?;
     let call = |protocols: &str, services: Vec<String>| -> Result<Client> {
-        let arguments: Vec<&str> = [door, protocols].into_iter().chain(services.iter().map(String::as_str)).collect();
+        let arguments: Vec<&str> = [address, protocols].into_iter().chain(services.iter().map(String::as_str)).collect();
         python.node("thrift_client.js", &arguments)
     };
     let plain = call("binary,compact", names("Rust", &rust::WAYS, "Framed"))?;
@@ -49,9 +50,9 @@ pub(super) fn check(python: &Python, node: &str, door: &str, spoiled: bool) -> R
     let large = "tea ".repeat(LARGE / 4);
     let mut cases = Vec::new();
     for service in names("Node", &NODE, "Unframed") {
-        for way in rust::WAYS {
-            let why = rust::conform(door, &service, way, &large).err().map(|error| format!("{error:#}"));
-            let case = format!("rust {way} to {service}");
+        for format in rust::WAYS {
+            let why = rust::conform(address, &service, format, &large).err().map(|error| format!("{error:#}"));
+            let case = format!("rust {format} to {service}");
             cases.push(Case { case, passed: why.is_none(), why: why.unwrap_or_default() });
         }
     }
@@ -60,32 +61,32 @@ pub(super) fn check(python: &Python, node: &str, door: &str, spoiled: bool) -> R
     Ok(cases)
 }
 
-/// Starts and registers a server for each way to speak. Those in Node.js live as long as what is returned.
-fn serve(python: &Python, node: &str, spoiled: bool) -> Result<Client> {
-    let spoils = spoiled.to_string();
-    let ways: Vec<&str> = NODE.into_iter().chain(NODE_JSON).collect();
-    let mut program = python.node("thrift_server.js", &[&[spoils.as_str()], &ways[..]].concat())?;
-    let listening: Vec<Listening> = program.first_lines(ways.len())?;
+/// Starts and registers a server for each format. The Node.js servers run until the result is dropped.
+fn serve(python: &Python, node: &str, is_faulty: bool) -> Result<Client> {
+    let fault_argument = is_faulty.to_string();
+    let formats: Vec<&str> = NODE.into_iter().chain(NODE_JSON).collect();
+    let mut program = python.node("thrift_server.js", &[&[fault_argument.as_str()], &formats[..]].concat())?;
+    let listening: Vec<Listening> = program.first_lines(formats.len())?;
     let mut servers: Vec<(String, String)> =
         listening.into_iter().map(|it| (name("Node", &it.way), format!("127.0.0.1:{}", it.port))).collect();
-    for way in rust::WAYS {
-        servers.push((name("Rust", way), rust::serve(way, spoiled)?));
+    for format in rust::WAYS {
+        servers.push((name("Rust", format), rust::serve(format, is_faulty)?));
     }
-    // All at once: the node finds out what each speaks, which takes it a while.
+    // Register in parallel, because the node's format detection takes a while for each server.
     thread::scope(|scope| {
         let all: Vec<_> =
             servers.iter().map(|(service, address)| scope.spawn(|| register(node, service, address))).collect();
-        all.into_iter().try_for_each(|registered| registered.join().expect("it does not panic"))
+        all.into_iter().try_for_each(|registered| registered.join().expect("registration does not panic"))
     })?;
     Ok(program)
 }
 
-/// The service of the server that speaks in this way.
-fn name(language: &str, way: &str) -> String {
-    format!("{language}-{}", way.replace(',', "-"))
+/// Returns the service name of the server with this language and format.
+fn name(language: &str, format: &str) -> String {
+    format!("{language}-{}", format.replace(',', "-"))
 }
 
-/// The services of a language, and one in Python.
-fn names(language: &str, ways: &[&str], python: &str) -> Vec<String> {
-    ways.iter().map(|way| name(language, way)).chain([python.to_owned()]).collect()
+/// Returns the services of a language, followed by one Python service.
+fn names(language: &str, formats: &[&str], python: &str) -> Vec<String> {
+    formats.iter().map(|format| name(language, format)).chain([python.to_owned()]).collect()
 }

@@ -1,4 +1,4 @@
-//! Ordinary Thrift clients and servers of Apache's crate `thrift`; they know nothing of Weft.
+//! Ordinary clients and servers of Apache's `thrift` crate, with nothing specific to Weft.
 
 use std::net::TcpStream;
 use std::thread;
@@ -20,11 +20,11 @@ use weft_e2e::cluster::free_ports;
 
 use super::hello::{self, Fields, Hello, Value};
 
-/// The ways to speak that the crate has.
-pub(super) const WAYS: [&str; 4] = ["binary,framed", "binary,unframed", "compact,framed", "compact,unframed"];
-/// Connections that a server serves at a time; a node keeps some open.
+/// The combinations of protocol and transport that the crate supports.
+pub(super) const WAYS/*=>FORMATS*/: [&str; 4] = ["binary,framed", "binary,unframed", "compact,framed", "compact,unframed"];
+/// The number of connections that a server serves at a time. A node keeps several open.
 const WORKERS: usize = 32;
-/// How long an answer may take, and a server until it listens.
+/// The longest wait for a response, or for a server to listen.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 type Factories = (
@@ -34,13 +34,13 @@ type Factories = (
     Box<dyn TOutputProtocolFactory + Send>,
 );
 
-fn factories(way: &str) -> Factories {
+fn factories(format: &str) -> Factories {
     let (read, write): (Box<dyn TReadTransportFactory + Send>, Box<dyn TWriteTransportFactory + Send>) =
-        match way.ends_with(",framed") {
+        match format.ends_with(",framed") {
             true => (Box::new(TFramedReadTransportFactory::new()), Box::new(TFramedWriteTransportFactory::new())),
             false => (Box::new(TBufferedReadTransportFactory::new()), Box::new(TBufferedWriteTransportFactory::new())),
         };
-    match way.starts_with("binary") {
+    match format.starts_with("binary") {
         true => {
             (read, Box::new(TBinaryInputProtocolFactory::new()), write, Box::new(TBinaryOutputProtocolFactory::new()))
         }
@@ -50,17 +50,18 @@ fn factories(way: &str) -> Factories {
     }
 }
 
-/// Starts a server that runs as long as this process; returns its address. `spoiled`: it answers nothing but empty strings.
-pub(super) fn serve(way: &'static str, spoiled: bool) -> Result<String> {
+/// Starts a server that runs until this process exits, and returns its address. With `is_faulty`, it returns only empty
+/// strings.
+pub(super) fn serve(format: &'static str, is_faulty: bool) -> Result<String> {
     let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
     let listen = address.clone();
     thread::spawn(move || {
-        let (read, input, write, output) = factories(way);
-        TServer::new(read, input, write, output, Hello { spoiled }, WORKERS).listen(listen)
+        let (read, input, write, output) = factories(format);
+        TServer::new(read, input, write, output, Hello { spoiled: is_faulty }, WORKERS).listen(listen)
     });
     let began = Instant::now();
     while TcpStream::connect(&address).is_err() {
-        ensure!(began.elapsed() < TIMEOUT, "the server in Rust does not listen at {address}");
+        ensure!(began.elapsed() < TIMEOUT, "the Rust server is not listening on {address}");
         thread::sleep(Duration::from_millis(10));
     }
     Ok(address)
@@ -73,12 +74,12 @@ struct Client {
 }
 
 impl Client {
-    fn connect(door: &str, service: &str, way: &str) -> Result<Client> {
+    fn connect(node: &str, service: &str, format: &str) -> Result<Client> {
         let mut channel = TTcpChannel::new();
-        channel.open(door)?;
+        channel.open(node)?;
         channel.set_timeouts(Some(TIMEOUT), Some(TIMEOUT))?;
         let (reading, writing) = channel.split()?;
-        let (read, input, write, output) = factories(way);
+        let (read, input, write, output) = factories(format);
         let output = output.create(write.create(Box::new(writing)));
         let input = input.create(read.create(Box::new(reading)));
         Ok(Client { input, output: TMultiplexedOutputProtocol::new(service, output) })
@@ -89,28 +90,28 @@ impl Client {
     }
 }
 
-/// All that a client expects of a service.
+/// Checks echoes, a declared exception, oneway calls and an unknown service.
 ///
 /// # Errors
-/// What was otherwise.
-pub(super) fn conform(door: &str, service: &str, way: &str, large: &str) -> Result<()> {
-    let mut client = Client::connect(door, service, way)?;
+/// The first response that was not as expected.
+pub(super) fn conform(node: &str, service: &str, format: &str, large: &str) -> Result<()> {
+    let mut client = Client::connect(node, service, format)?;
     for data in ["", "tea", "Grüße", large] {
-        let answer = client.say(data)?;
-        ensure!(answer == [(0, Value::Text(data.to_owned()))].into(), "{} bytes came back as others", data.len());
+        let response = client.say(data)?;
+        ensure!(response == [(0, Value::Text(data.to_owned()))].into(), "the echo of {} bytes differs", data.len());
     }
     let refused = client.say("refuse")?;
-    ensure!(refused == [(1, hello::refusal())].into(), "the exception of the IDL came as {refused:?}");
+    ensure!(refused == [(1, hello::refusal())].into(), "the declared exception arrived as {refused:?}");
     hello::note(&mut client.output)?;
     hello::note(&mut client.output)?;
-    ensure!(client.say("after")?.contains_key(&0), "a oneway call holds up the next");
-    match Client::connect(door, "Nobody", way)?.say("tea") {
+    ensure!(client.say("after")?.contains_key(&0), "a call after oneway calls has no result");
+    match Client::connect(node, "Nobody", format)?.say("tea") {
         Err(Error::Application(error)) => {
-            let is_told =
+            let is_expected =
                 error.kind == ApplicationErrorKind::UnknownMethod && error.message.starts_with("UNKNOWN_SERVICE");
-            ensure!(is_told, "a service that is not there answers with {error:?}");
+            ensure!(is_expected, "a call to an unknown service gave {error:?}");
         }
-        other => bail!("a service that is not there answers with {other:?}"),
+        other => bail!("a call to an unknown service gave {other:?}"),
     }
     Ok(())
 }
