@@ -1,7 +1,7 @@
-// The bulk race with Kafka's own producer. One process runs all races, so that its code is compiled once.
+// The bulk benchmark with Kafka's own producer. One process serves all runs, so that the JIT compiles its code only once.
 //
-// Arguments: the brokers, partitions of a topic, keys. Each line of stdin is a race: topic, whether it syncs, bytes of an event, bytes
-// of a batch, milliseconds. When all events have their receipts, it prints "published" and their number.
+// Arguments: bootstrap servers, partitions per topic, number of keys. Each line of stdin describes a run: topic, sync flag, event
+// bytes, batch bytes, milliseconds. Once all events are acknowledged, the program prints "published" and their number.
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
@@ -24,7 +24,7 @@ public class Load {
         var producers = new HashMap<String, KafkaProducer<byte[], byte[]>>();
         var lines = new BufferedReader(new InputStreamReader(System.in));
         try (var admin = Admin.create(Map.<String, Object>of("bootstrap.servers", args[0]))) {
-            // It answers once all three brokers are there.
+            // Wait until all three brokers have joined.
             while (admin.describeCluster().nodes().get().size() < 3) Thread.sleep(100);
             for (String line; (line = lines.readLine()) != null; ) {
                 var race = line.split(" ");

@@ -1,5 +1,5 @@
-//! What access control, TLS and traces cost: the same loads on nodes that differ in nothing else. Each is a cluster by itself, so that
-//! no replication hides what a door takes.
+//! Measures the overhead of access control, TLS and tracing by running the same loads on nodes that differ only in that
+//! setting. Each node is a single-node cluster, so that replication does not hide the frontend's cost.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,33 +32,33 @@ const TOPIC: &str = "costs";
 const CONNECTIONS: usize = 4;
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
-/// Headings and measures of the table.
+/// The table's columns, as (heading, measure).
 const COLUMNS: [(&str, &str); 5] = [
     ("per second", "per_s"),
     ("CPU us", "cpu_us"),
     ("CPU, % of plain", "cpu_percent"),
-    ("rounds differ by", "cpu_percent_spread"),
-    ("aim", "cpu_percent_aim"),
+    ("spread between rounds", "cpu_percent_spread"),
+    ("target", "cpu_percent_aim"),
 ];
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Rounds; all nodes run in each, so that what disturbs one disturbs the others. The median is printed. Default: 7, with --quick 3.
+    /// Number of rounds. Each round measures every node, so that noise affects all alike. The median is printed.
+    /// Default: 7, or 3 with --quick.
     #[arg(long)]
     rounds: Option<u32>,
-    /// Only the loads whose name begins so.
+    /// Run only the loads whose name starts with this prefix.
     #[arg(long, default_value = "")]
     only: String,
 }
 
 #[derive(Clone, Copy)]
 enum Load {
-    /// Calls of so many bytes over one hop, so many at a time.
+    /// Single-hop calls: (payload bytes, calls in flight).
     Calls(usize, usize),
-    /// So many publishers, with one small event in each frame: access is asked for with each.
+    /// This many publishers. Each frame holds one small event, so every event pays for an access check.
     Publishes(usize),
 }
 
@@ -68,22 +68,22 @@ const LOADS: [(&str, Load); 3] = [
     ("publish 128 B", Load::Publishes(64)),
 ];
 
-/// A node, and how its clients come.
-struct Way {
+/// A node with one configuration under test, and the credentials that its clients use.
+struct Way/*=>Variant*/ {
     name: &'static str,
-    /// What its processor time may be, in percent of that of the plain node.
-    aim: f64,
+    /// The CPU time limit, as a percentage of the plain node's.
+    aim/*=>target*/: f64,
     cluster: Cluster,
     tls: Tls,
     token: Option<Token>,
 }
 
-/// Measures all loads on all nodes: a line of JSON for each on stdout, then a table on stderr.
+/// Measures every load on every variant. Prints JSON lines to stdout and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-bench-access-").context("make a folder for certificates")?;
+    let directory = TempDir::with_prefix("weft-bench-access-").context("create a directory for certificates")?;
     let (_echo, echo) = calls::start_echo(Protocol::Grpc)?;
     let collector = Collector::default();
-    let ways = ways(folder.path(), &collector.start().await?, &echo).await?;
+    let ways = ways(directory.path(), &collector.start().await?, &echo).await?;
     let time = args.time.each(2, 1);
     let rounds = args.rounds.unwrap_or(args.time.pick(7, 3)).max(1);
     let mut parts = Parts::new(&args.only);
@@ -91,19 +91,19 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         parts.run(name, 2 * time * rounds * ways.len() as u32, || compare(name, load, &ways, rounds, time)).await;
     }
     parts.end(|figures| table::print(figures, &COLUMNS))?;
-    ensure!(collector.0.load(Ordering::Relaxed) > 0, "no span has come: what traces cost was not measured");
+    ensure!(collector.0.load(Ordering::Relaxed) > 0, "the collector received no spans, so tracing overhead was not measured");
     Ok(())
 }
 
-/// The plain node first.
-async fn ways(folder: &Path, collector: &str, echo: &str) -> Result<Vec<Way>> {
-    let folder = folder.to_str().context("a folder with a plain name")?;
-    let [admin, ca, cert, key] = ["admin.token", "ca.pem", "ports.pem", "ports.key"].map(|it| format!("{folder}/{it}"));
+/// Starts all variants. The plain node comes first.
+async fn ways/*=>start_variants*/(directory: &Path, collector: &str, echo: &str) -> Result<Vec<Way>> {
+    let directory = directory.to_str().context("the directory name is not UTF-8")?;
+    let [admin, ca, cert, key] = ["admin.token", "ca.pem", "ports.pem", "ports.key"].map(|it| format!("{directory}/{it}"));
     std::fs::write(&admin, weft(&["token", "generate"])?)?;
-    weft(&["ca", "init", "--dir", folder, "--for-clients"])?;
-    weft(&["ca", "issue", "ports", "--dir", folder, "--ip", "127.0.0.1"])?;
+    weft(&["ca", "init", "--dir", directory, "--for-clients"])?;
+    weft(&["ca", "issue", "ports", "--dir", directory, "--ip", "127.0.0.1"])?;
     let access = [("WEFT_ACCESS__MODE", "enforce"), ("WEFT_ACCESS__ADMIN_TOKEN_FILE", &admin)];
-    // Whoever waits for the node to be healthy speaks without TLS.
+    // The harness checks node health in plaintext.
     let tls = [("WEFT_API__TLS__CERT", &*cert), ("WEFT_API__TLS__KEY", &key), ("WEFT_API__TLS__PLAIN", "true")];
     let traces = |part| [("WEFT_TELEMETRY__OTLP_ENDPOINT", collector), ("WEFT_TELEMETRY__TRACE_SAMPLE", part)];
     let ways = try_join_all([
@@ -118,23 +118,24 @@ async fn ways(folder: &Path, collector: &str, echo: &str) -> Result<Vec<Way>> {
 }
 
 impl Way {
-    /// Starts a node with a topic and the echo. With the token of an `admin`, its clients get one of a role for these alone.
+    /// Starts a node, creates the topic and registers the echo server. Given an `admin` token, creates a token for the
+    /// benchmark's clients that is limited to these two.
     async fn open(
         name: &'static str,
-        aim: f64,
+        target: f64,
         variables: &[(&str, &str)],
         tls: Tls,
         admin: Option<Token>,
         echo: &str,
     ) -> Result<Way> {
         let cluster = Cluster::start_with(1, &[&SMALL_FOLDERS, variables].concat()).await?;
-        let mut way = Way { name, aim, cluster, tls, token: admin };
-        let client = way.client().await?;
+        let mut variant = Way { name, aim: target, cluster, tls, token: admin };
+        let client = variant.client().await?;
         topic(&client, TOPIC).await?;
         let check = HealthCheck { kind: Some(health_check::Kind::Tcp(true)), ..HealthCheck::default() };
         let instance = client.services().instance(calls::SERVICE, echo).check(check).ttl(Duration::ZERO);
         instance.register_once().await.context("register the echo")?;
-        if way.token.is_some() {
+        if variant.token.is_some() {
             let role = Role {
                 name: "bench".into(),
                 allows: vec![Permission::Publish.into(), Permission::Call.into()],
@@ -146,9 +147,9 @@ impl Way {
             let access = client.access();
             access.set_role(role).await?;
             access.grant("bench", "bench").await?;
-            way.token = Some(Token::new(&access.create_token("bench", Vec::new(), None).await?.text)?);
+            variant.token = Some(Token::new(&access.create_token("bench", Vec::new(), None).await?.text)?);
         }
-        Ok(way)
+        Ok(variant)
     }
 
     async fn client(&self) -> Result<Client> {
@@ -175,18 +176,18 @@ impl Way {
     }
 }
 
-/// All nodes side by side under one load, each against the plain one of the same round.
-async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
-    let mut measured: Vec<Vec<Figure>> = ways.iter().map(|_| Vec::new()).collect();
+/// Runs one load on every variant, and compares each with the plain node in the same round.
+async fn compare(name: &str, load: Load, variants: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
+    let mut measured: Vec<Vec<Figure>> = variants.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds {
-        for (way, measured) in ways.iter().zip(&mut measured) {
-            measured.push(way.measure(load, time).await.context(way.name)?);
+        for (variant, measured) in variants.iter().zip(&mut measured) {
+            measured.push(variant.measure(load, time).await.context(variant.name)?);
         }
     }
     let all = |rounds: &[Figure], measure| rounds.iter().filter_map(|round| round.get(measure)).collect::<Vec<f64>>();
     let plain = all(&measured[0], "cpu_us");
-    let figure = |(way, rounds): (&Way, &Vec<Figure>)| {
-        let mut figure = Figure::new(format!("{name}, {}", way.name));
+    let figure = |(variant, rounds): (&Way, &Vec<Figure>)| {
+        let mut figure = Figure::new(format!("{name}, {}", variant.name));
         let cpu = all(rounds, "cpu_us");
         let percents: Vec<f64> = cpu.iter().zip(&plain).map(|(cpu, plain)| 100.0 * cpu / plain).collect();
         let (least, most) = percents.iter().fold((f64::MAX, 0.0), |(least, most), it| (it.min(least), it.max(most)));
@@ -194,18 +195,18 @@ async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Durati
         figure.set("cpu_us", median(cpu));
         figure.set("cpu_percent", median(percents));
         figure.set("cpu_percent_spread", most - least);
-        figure.set("cpu_percent_aim", way.aim);
+        figure.set("cpu_percent_aim", variant.aim);
         figure
     };
-    Ok(ways.iter().zip(&measured).map(figure).collect())
+    Ok(variants.iter().zip(&measured).map(figure).collect())
 }
 
-/// Takes spans, and counts how often some have come.
+/// An OTLP collector that only counts export requests.
 #[derive(Clone, Default)]
 struct Collector(Arc<AtomicUsize>);
 
 impl Collector {
-    /// Serves on a free port; returns what nodes are told.
+    /// Serves on a free port and returns the endpoint URL.
     async fn start(&self) -> Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("a port for the collector")?;
         let endpoint = format!("http://{}", listener.local_addr()?);

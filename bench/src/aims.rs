@@ -1,20 +1,20 @@
-//! The aims, and the table that compares what was measured with them.
+//! Performance targets, and the table that compares results with them.
 
 use crate::figure::Figure;
 use crate::table::number;
 
-/// What a figure's measure should be.
-struct Aim {
+/// The target for one measure of one figure.
+struct Aim/*=>Target*/ {
     figure: &'static str,
     measure: &'static str,
-    aim: f64,
-    /// The best of NATS 2.15, Kafka 4.1, etcd 3.4, nginx 1.22, HAProxy 2.6 and Envoy 1.40, measured on a machine with two cores
-    /// (client beside the servers, R=3). `bench peers` measures them on this one.
+    aim/*=>value*/: f64,
+    /// The best result among NATS 2.15, Kafka 4.1, etcd 3.4, nginx 1.22, HAProxy 2.6 and Envoy 1.40, with three
+    /// replicas on a two-core machine that also ran the client. `bench peers` measures them on the current machine.
     peer: &'static str,
 }
 
-const fn aim(figure: &'static str, measure: &'static str, aim: f64, peer: &'static str) -> Aim {
-    Aim { figure, measure, aim, peer }
+const fn aim/*=>target*/(figure: &'static str, measure: &'static str, value: f64, peer: &'static str) -> Aim {
+    Aim { figure, measure, aim: value, peer }
 }
 
 const RATE: &str = "events_per_s";
@@ -22,10 +22,10 @@ const CPU: &str = "node_cpu_s_per_million";
 const CALLS: &str = "calls_per_s";
 const PROXY_CPU: &str = "proxy_cpu_s_per_million";
 
-/// Measures of which more is better; of all others less is.
+/// Measures where higher is better. For all others, lower is better.
 const MORE_IS_BETTER: [&str; 4] = [RATE, CALLS, "mb_per_s", "percent_of_grpc"];
 
-const AIMS: &[Aim] = &[
+const AIMS/*=>TARGETS*/: &[Aim] = &[
     aim("bulk 128 B, 128 KiB", RATE, 1_200_000.0, "Kafka 500,000; 316,000 with sync"),
     aim("bulk 128 B, 128 KiB", CPU, 1.0, "Kafka 1.8; 3.4 with sync"),
     aim("bulk 1 KiB, 128 KiB", RATE, 250_000.0, "Kafka 94,500; 58,000 with sync"),
@@ -81,7 +81,7 @@ const AIMS: &[Aim] = &[
     aim("detection and head, unframed compact", "ns", 150.0, ""),
 ];
 
-/// What peers did where nothing is aimed at.
+/// Peer results for measures that have no target.
 const PEERS: [(&str, &str, &str); 7] = [
     ("bulk 128 B, 16 KiB", RATE, "Kafka 284,000; 123,000 with sync"),
     ("bulk 128 B, 16 KiB", CPU, "Kafka 3.6; 8.9 with sync"),
@@ -119,18 +119,18 @@ const MEASURES: [&str; 23] = [
     "ns",
 ];
 
-/// Prints the table, to stderr: stdout has the lines for programs. The ratio is above 1 where the aim is exceeded.
+/// Prints the table to stderr, because stdout is reserved for JSON. A ratio above 1 beats the target.
 pub(crate) fn print(figures: &[Figure]) {
     print_where(figures, |_, _| true);
 }
 
-/// The same with the rows alone that have an aim.
-pub(crate) fn print_aimed(figures: &[Figure]) {
-    print_where(figures, |figure, measure| AIMS.iter().any(|aim| aim.figure == figure && aim.measure == measure));
+/// Like [`print()`], but prints only the rows that have a target.
+pub(crate) fn print_aimed/*=>print_with_targets*/(figures: &[Figure]) {
+    print_where(figures, |figure, measure| AIMS.iter().any(|target| target.figure == figure && target.measure == measure));
 }
 
 fn print_where(figures: &[Figure], is_wanted: impl Fn(&str, &str) -> bool) {
-    eprintln!("| figure | measure | measured | aim | ratio | best peer |");
+    eprintln!("| figure | measure | measured | target | ratio | best peer |");
     eprintln!("|---|---|---|---|---|---|");
     for figure in figures {
         for measure in MEASURES {
@@ -142,18 +142,18 @@ fn print_where(figures: &[Figure], is_wanted: impl Fn(&str, &str) -> bool) {
 }
 
 fn row(figure: &str, measure: &str, measured: f64) -> String {
-    let aim = AIMS.iter().find(|aim| aim.figure == figure && aim.measure == measure);
+    let target = AIMS.iter().find(|target| target.figure == figure && target.measure == measure);
     let peer = PEERS.iter().find(|peer| peer.0 == figure && peer.1 == measure).map_or("", |peer| peer.2);
-    let (aimed, ratio, peer) = match aim {
-        Some(aim) => (number(aim.aim), format!("{:.2}", ratio(measure, measured, aim.aim)), aim.peer),
+    let (target_text, ratio, peer) = match target {
+        Some(target) => (number(target.aim), format!("{:.2}", ratio(measure, measured, target.aim)), target.peer),
         None => (String::new(), String::new(), peer),
     };
-    format!("| {figure} | {measure} | {} | {aimed} | {ratio} | {peer} |", number(measured))
+    format!("| {figure} | {measure} | {} | {target_text} | {ratio} | {peer} |", number(measured))
 }
 
-/// Above 1: better than the aim.
-fn ratio(measure: &str, measured: f64, aim: f64) -> f64 {
-    if MORE_IS_BETTER.contains(&measure) { measured / aim } else { aim / measured.max(f64::MIN_POSITIVE) }
+/// Returns a ratio that is above 1 if the result beats the target.
+fn ratio(measure: &str, measured: f64, target: f64) -> f64 {
+    if MORE_IS_BETTER.contains(&measure) { measured / target } else { target / measured.max(f64::MIN_POSITIVE) }
 }
 
 #[cfg(test)]
@@ -161,14 +161,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_above_one_is_better_than_the_aim() {
+    fn ratio_above_one_beats_target() {
         assert_eq!(
             row("bulk 128 B, 128 KiB", RATE, 2_400_000.0),
             "| bulk 128 B, 128 KiB | events_per_s | 2,400,000 | 1,200,000 | 2.00 | Kafka 500,000; 316,000 with sync |"
         );
         assert!(row("bulk 128 B, 128 KiB", CPU, 4.0).contains("| 4.00 | 1.00 | 0.25 |"));
         assert!(row("64 streams, Weft, one hop", CALLS, 57_500.0).contains("| 115,000 | 0.50 |"));
-        assert!(AIMS.iter().all(|aim| MEASURES.contains(&aim.measure)), "an aim is in no table");
+        assert!(AIMS.iter().all(|it| MEASURES.contains(&it.measure)), "a target's measure is missing from the table");
         assert!(row("upload", "mb_per_s", 100.0).contains("| 200 | 0.50 |"));
         assert_eq!(row("kill", "kills", 3.0), "| kill | kills | 3.00 |  |  |  |");
         assert_eq!(number(12_345.6), "12,346");

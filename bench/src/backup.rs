@@ -1,4 +1,4 @@
-//! How fast a backup is made in a folder, verified, and restored into a new cluster.
+//! Measures the speed of creating a backup in a directory, verifying it, and restoring it into a new cluster.
 
 use std::time::{Duration, Instant};
 
@@ -14,28 +14,27 @@ use crate::parts::{Parts, waits_for};
 use crate::table;
 
 const EVENT_BYTES: usize = 1 << 10;
-/// What a MiB may take, from its publish to its restore.
+/// The time allowed per MiB, from publish to restore.
 const MIB_MAX: Duration = Duration::from_millis(500);
-const COLUMNS: [(&str, &str); 2] = [("MB/s (aim: 200)", "mb_per_s"), ("seconds", "seconds")];
+const COLUMNS: [(&str, &str); 2] = [("MB/s (target: 200)", "mb_per_s"), ("seconds", "seconds")];
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// MiB of events. Four times as much is on the disk at a time: three replicas, and the backup.
+    /// MiB of events to back up. The run needs four times as much disk space, for three replicas and the backup.
     #[arg(long, default_value_t = 1_024)]
     mib: u32,
 }
 
-/// Measures all three: a line of JSON for each on stdout, then a table on stderr.
+/// Measures create, verify and restore. Prints JSON lines to stdout and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new("");
     parts.run("backup", MIB_MAX * args.mib, || there_and_back(args.mib)).await;
     parts.end(|figures| table::print(figures, &COLUMNS))
 }
 
-async fn there_and_back(mib: u32) -> Result<Vec<Figure>> {
-    let folder = TempDir::with_prefix("weft-bench-backup-").context("make a folder for the backup")?;
-    let place = folder.path().to_str().context("a folder with a plain name")?;
+async fn there_and_back/*=>back_up_and_restore*/(mib: u32) -> Result<Vec<Figure>> {
+    let directory = TempDir::with_prefix("weft-bench-backup-").context("create a directory for the backup")?;
+    let location = directory.path().to_str().context("the directory name is not UTF-8")?;
     let count = (u64::from(mib) << 20) / EVENT_BYTES as u64;
     let old = Cluster::start(3).await?;
     waits_for("events to be stored");
@@ -47,14 +46,14 @@ async fn there_and_back(mib: u32) -> Result<Vec<Figure>> {
     }
     producer.close().await.context("publish")?;
 
-    let (created, create) = timed(&old, &["create", "--to", place])?;
-    let (_, verify) = timed(&old, &["verify", "--from", place])?;
+    let (created, create) = timed(&old, &["create", "--to", location])?;
+    let (_, verify) = timed(&old, &["verify", "--from", location])?;
     drop((client, old));
     waits_for("a new cluster");
     let new = Cluster::start(3).await?;
-    // The verification has a figure of its own.
-    let (restored, restore) = timed(&new, &["restore", "--from", place, "--no-verify"])?;
-    ensure!(restored["events"] == count, "{count} events were published, and restored is {restored}");
+    // Verification was measured separately above.
+    let (restored, restore) = timed(&new, &["restore", "--from", location, "--no-verify"])?;
+    ensure!(restored["events"] == count, "published {count} events, but the restore reported {restored}");
     let bytes = created["bytes"].as_f64().context("the size of the backup")?;
     let figure = |(name, seconds): (&str, f64)| {
         let mut figure = Figure::new(format!("backup {name}"));
@@ -65,9 +64,9 @@ async fn there_and_back(mib: u32) -> Result<Vec<Figure>> {
     Ok([("create", create), ("verify", verify), ("restore", restore)].map(figure).into())
 }
 
-/// What `weft backup` prints, and its seconds.
-fn timed(cluster: &Cluster, words: &[&str]) -> Result<(Value, f64)> {
+/// Runs `weft backup` and returns its JSON output and its duration in seconds.
+fn timed(cluster: &Cluster, arguments: &[&str]) -> Result<(Value, f64)> {
     let started = Instant::now();
-    let printed = weft(&[&["--json", "--server", &cluster.addresses().join(","), "backup"], words].concat())?;
-    Ok((serde_json::from_str(&printed).context("it prints JSON")?, started.elapsed().as_secs_f64()))
+    let printed = weft(&[&["--json", "--server", &cluster.addresses().join(","), "backup"], arguments].concat())?;
+    Ok((serde_json::from_str(&printed).context("parse the output of weft backup")?, started.elapsed().as_secs_f64()))
 }

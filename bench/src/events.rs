@@ -10,14 +10,15 @@ use weft_sdk::{Client, Event};
 
 /// Partitions of every topic.
 pub(crate) const PARTITIONS: u32 = 8;
-/// Events are spread over so many keys.
+/// The number of distinct event keys.
 pub(crate) const KEYS: u64 = 10_000;
 /// The default of `storage.journal_slots`.
 const JOURNAL_FILES: u32 = 4;
 /// How long new nodes may take to pre-write them.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A new cluster that has pre-written its journal: for some seconds, that would be in the first figure.
+/// Starts a cluster and waits until it has pre-written its journal. That takes a few seconds and would distort the
+/// first figure.
 pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) -> Result<Cluster> {
     let cluster = Cluster::start_with(nodes, variables).await?;
     let began = Instant::now();
@@ -30,7 +31,7 @@ pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) ->
     Ok(cluster)
 }
 
-/// A topic of its own for a figure.
+/// Creates a topic and returns its name.
 pub(crate) async fn topic(client: &Client, name: &str) -> Result<String> {
     client.topics().create(name, PARTITIONS).await.with_context(|| format!("create {name}"))?;
     Ok(name.to_owned())
@@ -42,7 +43,8 @@ pub(crate) fn unique_name(prefix: &str) -> String {
     format!("{prefix}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Makes events of one size; what does not change is made once, so that the races measure Weft.
+/// Generates events of one size. Keys and data are built in advance, so that the benchmark measures Weft and not the
+/// generator.
 pub(crate) struct Events {
     keys: Vec<Bytes>,
     data: Bytes,
@@ -60,7 +62,7 @@ impl Events {
     }
 }
 
-/// `16 KiB` or `128 B`.
+/// Formats a size, such as `16 KiB` or `128 B`.
 pub(crate) fn size(bytes: usize) -> String {
     if bytes < 1024 { format!("{bytes} B") } else { format!("{} KiB", bytes >> 10) }
 }

@@ -1,4 +1,4 @@
-//! A figure: what one measurement gave.
+//! Benchmark results, and the measurement of CPU cost.
 
 use std::time::Instant;
 
@@ -9,9 +9,9 @@ use weft_e2e::cluster::Cluster;
 
 use crate::process::Cpu;
 
-/// One measurement: its name and what it gave.
+/// A named benchmark result, with a value for each measure.
 pub(crate) struct Figure {
-    /// As the table and `--only` name it, for example `bulk 128 B, 128 KiB`.
+    /// The name in tables and for `--only`, such as `bulk 128 B, 128 KiB`.
     pub(crate) name: String,
     values: Map<String, Value>,
 }
@@ -21,7 +21,7 @@ impl Figure {
         Figure { name: name.into(), values: Map::new() }
     }
 
-    /// The same under another name.
+    /// Returns this figure under another name.
     pub(crate) fn named(self, name: &str) -> Figure {
         Figure { name: name.to_owned(), ..self }
     }
@@ -47,24 +47,22 @@ impl Figure {
         self.values.insert(measure.to_owned(), json!(count));
     }
 
-    /// Adds p50 and p99 of microseconds, in milliseconds.
+    /// Adds p50 and p99 in milliseconds, from a histogram of microseconds.
     pub(crate) fn percentiles(&mut self, micros: &Histogram<u64>) {
         for (measure, quantile) in [("p50_ms", 0.5), ("p99_ms", 0.99)] {
             self.set(measure, micros.value_at_quantile(quantile) as f64 / 1000.0);
         }
     }
 
-    /// What was measured, if it was.
     pub(crate) fn get(&self, measure: &str) -> Option<f64> {
         self.values.get(measure).and_then(Value::as_f64)
     }
 
-    /// The names of all that was measured.
+    /// Returns the names of all measures.
     pub(crate) fn measures(&self) -> impl Iterator<Item = &str> {
         self.values.keys().map(String::as_str)
     }
 
-    /// The line of JSON.
     pub(crate) fn to_json(&self) -> Value {
         let mut line = Map::from_iter([("figure".to_owned(), json!(self.name))]);
         line.extend(self.values.clone());
@@ -83,8 +81,8 @@ pub(crate) fn micros() -> Result<Histogram<u64>> {
     Histogram::new_with_bounds(1, 600_000_000, 3).context("a histogram")
 }
 
-/// A stretch of work: its seconds, and the CPU of the nodes and of this process.
-pub(crate) struct Stretch {
+/// Measures the wall time of an interval, and the CPU time that the servers and this process use during it.
+pub(crate) struct Stretch/*=>CostMeter*/ {
     nodes: Vec<u32>,
     nodes_cpu: Cpu,
     client_cpu: Cpu,
@@ -96,14 +94,13 @@ impl Stretch {
         Stretch::of(cluster.pids())
     }
 
-    /// The same with other servers than Weft's nodes.
+    /// Starts measuring arbitrary server processes.
     pub(crate) fn of(nodes: Vec<u32>) -> Result<Stretch> {
         let nodes_cpu = Cpu::of(&nodes)?;
         let client_cpu = Cpu::of(&[std::process::id()])?;
         Ok(Stretch { nodes, nodes_cpu, client_cpu, started: Instant::now() })
     }
 
-    /// Ends it.
     pub(crate) fn end(self) -> Result<Cost> {
         let seconds = self.started.elapsed().as_secs_f64();
         let nodes_cpu = Cpu::of(&self.nodes)?.since(&self.nodes_cpu);
@@ -112,7 +109,7 @@ impl Stretch {
     }
 }
 
-/// What a stretch took.
+/// The wall time and CPU time of a measured interval.
 pub(crate) struct Cost {
     seconds: f64,
     nodes_cpu: Cpu,
@@ -126,13 +123,13 @@ impl Cost {
         figure.set("client_cpu_s_per_million", self.client_cpu.total() / (events.max(1) as f64 / 1e6));
     }
 
-    /// The same where this process is not the client.
+    /// Like [`Cost::of`], but omits the client's CPU time. Use it when the client is another process.
     pub(crate) fn of_servers(&self, events: u64, figure: &mut Figure) {
         let millions = events.max(1) as f64 / 1e6;
         figure.count("events", events);
         figure.set("events_per_s", (events as f64 / self.seconds).round());
         figure.set("node_cpu_s_per_million", self.nodes_cpu.total() / millions);
-        // The kernel's part is the one that the machine decides: how dear a fresh page, a sync and a wake-up are.
+        // System time depends mostly on the machine: on the cost of page faults, fsyncs and wake-ups.
         figure.set("node_system_cpu_s_per_million", self.nodes_cpu.system / millions);
     }
 

@@ -1,4 +1,4 @@
-//! HTTP/1.1 by hyper, as an application would have it: a client's connection, and an echo of bodies.
+//! An HTTP/1.1 client and echo server. Both use hyper, as a typical application would.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -16,10 +16,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::race::Asks;
 
-/// The echo's name: nodes know by it whom a request is for.
+/// The host name by which nodes route requests to the echo server.
 pub(crate) const ECHO_HOST: &str = "echo.bench";
 
-/// Serves on a free port of loopback, prints it, and goes on until it is killed.
+/// Serves on a free loopback port until killed. Prints the port first.
 pub(crate) async fn serve() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("bind")?;
     println!("{}", listener.local_addr()?.port());
@@ -27,12 +27,12 @@ pub(crate) async fn serve() -> Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        // It ends with its client.
+        // The task ends when the client disconnects.
         tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), echo));
     }
 }
 
-/// A connection that takes one request after the other.
+/// A client connection with one request in flight at a time.
 pub(crate) struct Connection {
     requests: SendRequest<Full<Bytes>>,
 }
@@ -42,12 +42,12 @@ impl Connection {
         let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
         let (requests, connection) = handshake(TokioIo::new(stream)).await?;
-        // What goes wrong there is told to its requests.
+        // Connection errors surface through the requests.
         tokio::spawn(connection);
         Ok(Connection { requests })
     }
 
-    /// Sends a request and waits for the head of its answer, which has to be a good one.
+    /// Sends a request and waits for the response head. Fails unless the status is 2xx.
     pub(crate) async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>> {
         self.requests.ready().await?;
         let response = self.requests.send_request(request).await?;
@@ -60,8 +60,8 @@ impl Connection {
     }
 }
 
-/// A client that posts bodies, one after the other and from the first again.
-pub(crate) struct Posts {
+/// A client that posts its bodies in rotation.
+pub(crate) struct Posts/*=>PostClient*/ {
     pub(crate) connection: Connection,
     pub(crate) host: &'static str,
     pub(crate) path: String,
@@ -70,7 +70,7 @@ pub(crate) struct Posts {
 }
 
 impl Posts {
-    /// To an echo, or to a proxy before it.
+    /// Connects to an echo server, or to a proxy in front of it.
     pub(crate) async fn to_echo(address: &str, bytes: usize) -> Result<Posts> {
         let connection = Connection::open(address).await?;
         let bodies = vec![vec![b'x'; bytes].into()];
@@ -82,9 +82,9 @@ impl Asks for Posts {
     async fn ask(&mut self, turn: usize) -> Result<()> {
         let request = Request::post(&self.path).header(HOST, self.host).header(CONTENT_TYPE, self.content_type);
         let body = self.bodies[turn % self.bodies.len()].clone();
-        let answer = self.connection.send(request.body(Full::new(body.clone()))?).await?;
-        let answer = answer.into_body().collect().await?.to_bytes();
-        ensure!(self.host != ECHO_HOST || answer.len() == body.len(), "the echo is of another length");
+        let response = self.connection.send(request.body(Full::new(body.clone()))?).await?;
+        let response = response.into_body().collect().await?.to_bytes();
+        ensure!(self.host != ECHO_HOST || response.len() == body.len(), "the response length differs from the request's");
         Ok(())
     }
 }

@@ -1,7 +1,19 @@
-//! Load generators. Each figure is one line of JSON, so that two runs can be compared by a program.
+//! Load generators that benchmark Weft and comparable systems.
+//!
+//! Each subcommand starts its own cluster on loopback through `weft-e2e`, so nodes and clients share one machine. It
+//! prints one JSON line per result to stdout, for comparing runs. Most also print a Markdown table to stderr.
+//!
+//! - `Figure` is one named result. It holds measures such as `events_per_s` or `p99_ms`.
+//! - `Parts` runs the parts of a benchmark one at a time, applies `--only`, and gives each part a timeout. A failed
+//!   part does not stop the others, but it fails the run.
+//! - `LoadClient` is a client with one request in flight at a time.
+//! - `Rounds` compares systems that were measured in alternating rounds.
+//!
+//! Load runs on a multi-threaded Tokio runtime, and CPU and memory use come from `/proc`. The `check` subcommand starts
+//! no cluster: it counts instructions under Valgrind, which gives stable results on a busy machine.
 
 mod access;
-mod aims;
+mod aims/*=>targets*/;
 mod backup;
 mod budget;
 mod calls;
@@ -15,7 +27,7 @@ mod kafka;
 mod parts;
 mod peers;
 mod process;
-mod race;
+mod race/*=>closed_loop*/;
 mod rounds;
 mod spine;
 mod table;
@@ -38,36 +50,36 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Bench {
-    /// Three nodes on this machine: publish, consume, idle and kill.
+    /// Measure publishing, consuming, idle cost and failover on three local nodes.
     Spine(spine::Args),
-    /// Events that do work: handlers, requests, receipts of handled events, delays, retries, and a thousand observers.
+    /// Measure handlers, requests, handled receipts, delayed events, retries and many observers.
     Work(work::Args),
-    /// An echo called directly, through one node, through two, and through nginx, HAProxy and Envoy where they are installed.
+    /// Call a gRPC echo server directly, through one and two nodes, and through nginx, HAProxy and Envoy if installed.
     Calls(calls::Args),
-    /// The same for Thrift, with HAProxy passing on its bytes.
+    /// Call a Thrift echo server directly, through one and two nodes, and through HAProxy in TCP mode.
     Thrift(calls::Args),
-    /// Events, calls and files over HTTP beside gRPC, what conversions cost, and an echo of HTTP/1.1 through proxies.
+    /// Measure events, calls and files over HTTP, format conversion, and HTTP/1.1 proxying.
     Http(http::Args),
-    /// What one publish, and one call, costs the nodes: processor time by stage and by kind of thread, memory, and what they ask of the kernel.
+    /// Break down the cost of one publish or call: CPU by stage and thread, memory, and system calls.
     Budget(budget::Args),
-    /// What access control, TLS and traces cost calls and publishes, beside a node without them.
+    /// Measure the overhead of access control, TLS and tracing on calls and publishes.
     Access(access::Args),
-    /// Throughput and cost with more nodes, topics, connections and shards; or what many topics cost that nobody uses.
+    /// Measure scaling with nodes, topics, connections and shards, or the cost of many unused topics.
     Growth(growth::Args),
-    /// How fast a backup is made, verified and restored.
+    /// Measure the speed of creating, verifying and restoring a backup.
     Backup(backup::Args),
-    /// Weft beside NATS, Kafka, nginx, HAProxy and Envoy, each where it is installed.
+    /// Compare Weft with NATS, Kafka, nginx, HAProxy and Envoy, if installed.
     Peers(peers::Args),
-    /// Kafka's own performance tools against Weft and against Kafka: produce, fetch and failover.
+    /// Run Kafka's performance tools against Weft and Kafka: produce, fetch and failover.
     Kafka(kafka::Args),
-    /// The Python, TypeScript, Go and Java SDKs against the NATS client of the same language.
+    /// Compare the Python, TypeScript, Go and Java SDKs with the NATS client for each language.
     Sdk(peers::sdks::Args),
-    /// Instructions of the pure hot pieces against their baseline, counted by valgrind.
+    /// Count the instructions of hot code paths with Valgrind, and compare them with the baseline.
     Check(check::Args),
-    /// So many turns of each piece that is counted.
+    /// Run each code path that `check` counts for this many iterations.
     #[command(hide = true)]
     Pieces { turns: u64 },
-    /// The echo that is called.
+    /// Run the echo server that the call benchmarks use.
     #[command(hide = true)]
     Echo { protocol: Protocol },
 }

@@ -1,4 +1,5 @@
-//! The parts of a benchmark. One that fails, or does not end in time, says why, and the next begins.
+//! Runs the parts of a benchmark in sequence. If a part fails or times out, the error is printed and the next part
+//! runs.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -7,48 +8,48 @@ use anyhow::{Result, bail, ensure};
 
 use crate::figure::Figure;
 
-/// How much longer than it measures a part may take, to store events or to start processes.
-const BESIDE_MAX: Duration = Duration::from_secs(90);
+/// The time that a part gets on top of its measured time, for setup such as storing events or starting processes.
+const BESIDE_MAX/*=>SETUP_TIMEOUT*/: Duration = Duration::from_secs(90);
 
-/// What the present part waits for: there is one at a time.
+/// What the current part is waiting for. A global suffices because only one part runs at a time.
 static WAITS_FOR: Mutex<&str> = Mutex::new("");
 
 fn waiting() -> MutexGuard<'static, &'static str> {
     WAITS_FOR.lock().expect("nothing panics while it holds a name")
 }
 
-/// Notes what comes next, to be told if it does not come in time.
+/// Records what the current part is about to wait for, so that a timeout error can name it.
 pub(crate) fn waits_for(what: &'static str) {
     *waiting() = what;
 }
 
-/// The result of `work`.
+/// Runs `work` with a time limit.
 ///
 /// # Errors
-/// That of `work`; or it has not ended after `limit`, and what it waited for.
-pub(crate) async fn in_time<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+/// Returns the error from `work`, or a timeout error that names what it was waiting for.
+pub(crate) async fn in_time/*=>with_timeout*/<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
     match tokio::time::timeout(limit, work).await {
         Ok(ended) => ended,
-        Err(_) => bail!("after {limit:?} it still waited for {}", *waiting()),
+        Err(_) => bail!("timed out after {limit:?} waiting for {}", *waiting()),
     }
 }
 
-/// What the parts gave, and which gave nothing.
+/// Collects the figures of a benchmark's parts, and the names of the parts that failed.
 pub(crate) struct Parts {
     only: String,
     figures: Vec<Figure>,
     failed: Vec<String>,
-    /// Names of the parts that were not wanted.
+    /// The names of the parts that `--only` excluded.
     others: Mutex<Vec<String>>,
 }
 
 impl Parts {
-    /// `only`: the beginning of the names of the figures that are wanted.
+    /// `only` is the name prefix of the figures to measure.
     pub(crate) fn new(only: &str) -> Parts {
         Parts { only: only.to_owned(), figures: Vec::new(), failed: Vec::new(), others: Mutex::default() }
     }
 
-    /// Whether figures are wanted whose names begin so.
+    /// Returns whether `--only` can select a figure whose name starts with `name`.
     pub(crate) fn wants(&self, name: &str) -> bool {
         let is_wanted = name.starts_with(&self.only) || self.only.starts_with(name);
         let mut others = self.others.lock().expect("nothing panics while it holds the names");
@@ -58,8 +59,8 @@ impl Parts {
         is_wanted
     }
 
-    /// Runs a part, if it is wanted, and prints a line of JSON for each of its figures. Their names begin with `name`.
-    /// `time`: how long it measures.
+    /// Runs a part if `--only` selects it, and prints a JSON line for each of its figures. Their names must start with
+    /// `name`. `time` is how long the part measures.
     pub(crate) async fn run<W, T>(&mut self, name: &str, time: Duration, part: impl FnOnce() -> W)
     where
         W: Future<Output = Result<T>>,
@@ -68,7 +69,7 @@ impl Parts {
         if !self.wants(name) {
             return;
         }
-        waits_for("its beginning");
+        waits_for("the part to start");
         match in_time(time + BESIDE_MAX, Box::pin(part())).await {
             Ok(figures) => {
                 let figures: Vec<Figure> = figures.into();
@@ -78,22 +79,22 @@ impl Parts {
                 }
             }
             Err(error) => {
-                eprintln!("{name} is left out: {error:#}");
+                eprintln!("{name} failed: {error:#}");
                 self.failed.push(name.to_owned());
             }
         }
     }
 
-    /// Has the table of all figures printed.
+    /// Passes all figures to `print`.
     ///
     /// # Errors
-    /// Parts have failed, or `--only` has left none.
+    /// Fails if any part failed, or if `--only` matched no figure.
     pub(crate) fn end(self, print: impl FnOnce(&[Figure])) -> Result<()> {
         print(&self.figures);
-        ensure!(self.failed.is_empty(), "without figures: {}", self.failed.join("; "));
+        ensure!(self.failed.is_empty(), "failed parts: {}", self.failed.join("; "));
         let only = self.only;
         let others = self.others.into_inner().unwrap_or_default().join("; ");
-        ensure!(only.is_empty() || !self.figures.is_empty(), "--only `{only}` leaves no figure; there are: {others}");
+        ensure!(only.is_empty() || !self.figures.is_empty(), "--only `{only}` matches no figure; choose from: {others}");
         Ok(())
     }
 }
@@ -105,13 +106,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn parts_end_whatever_happens_to_them() {
+    async fn reports_timeouts_and_filters_parts() {
         let hangs = async {
             waits_for("a receipt");
             pending::<Result<Figure>>().await
         };
-        let error = in_time(Duration::from_secs(1), hangs).await.err().expect("it is given up");
-        assert_eq!(error.to_string(), "after 1s it still waited for a receipt");
+        let error = in_time(Duration::from_secs(1), hangs).await.err().expect("the work times out");
+        assert_eq!(error.to_string(), "timed out after 1s waiting for a receipt");
 
         let mut parts = Parts::new("");
         parts.run("first", Duration::ZERO, pending::<Result<Figure>>).await;
@@ -119,7 +120,7 @@ mod tests {
         let mut names = Vec::new();
         let ended = parts.end(|figures| names.extend(figures.iter().map(|figure| figure.name.clone())));
         assert_eq!(names, ["second"]);
-        assert_eq!(ended.err().map(|error| error.to_string()).as_deref(), Some("without figures: first"));
+        assert_eq!(ended.err().map(|error| error.to_string()).as_deref(), Some("failed parts: first"));
 
         let mut parts = Parts::new("consume, bulk");
         assert!(parts.wants("consume") && !parts.wants("bulk") && !parts.wants("consume, ack"));
@@ -132,6 +133,6 @@ mod tests {
         let mut parts = Parts::new("nothing");
         parts.run("consume", Duration::ZERO, figures).await;
         let error = parts.end(|_| {}).expect_err("there is no such figure");
-        assert_eq!(error.to_string(), "--only `nothing` leaves no figure; there are: consume");
+        assert_eq!(error.to_string(), "--only `nothing` matches no figure; choose from: consume");
     }
 }

@@ -1,4 +1,4 @@
-//! What processes have used, from /proc.
+//! Reads the resource use of processes from `/proc`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Places of fields in `stat`, from 0, after the name: the 10th, 12th, 14th and 15th of proc(5).
+/// Zero-based field indexes in `stat`, counted after the process name. They are fields 10, 12, 14 and 15 in proc(5).
 const MINOR_FAULTS: usize = 7;
 const MAJOR_FAULTS: usize = 9;
 const UTIME: usize = 11;
@@ -21,7 +21,7 @@ pub(crate) struct Cpu {
 }
 
 impl Cpu {
-    /// What all `pids` have used since they started.
+    /// Returns the total CPU time of `pids` since they started.
     pub(crate) fn of(pids: &[u32]) -> Result<Cpu> {
         let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
         let mut cpu = Cpu::default();
@@ -33,12 +33,12 @@ impl Cpu {
         Ok(cpu)
     }
 
-    /// Of user and system together.
+    /// Returns user plus system time.
     pub(crate) fn total(&self) -> f64 {
         self.user + self.system
     }
 
-    /// What was used since `before`.
+    /// Returns the CPU time used since `before`.
     pub(crate) fn since(&self, before: &Cpu) -> Cpu {
         Cpu { user: self.user - before.user, system: self.system - before.system }
     }
@@ -52,41 +52,41 @@ pub(crate) fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(pages * rustix::param::page_size() as u64)
 }
 
-/// Lets this process open as many files and connections as it may: many systems begin with 1,024.
+/// Raises the open-file limit to the hard limit. Many systems default to 1,024.
 pub(crate) fn allow_all_descriptors() -> Result<()> {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).context("allow more open files")
 }
 
-/// What threads have used.
+/// The resource use of one or more threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) cpu_ns: u64,
-    /// Context switches, those that they wanted and those that they did not.
+    /// Voluntary and involuntary context switches.
     pub(crate) switches: u64,
     /// Page faults.
     pub(crate) faults: u64,
 }
 
-/// The threads of some processes at an instant.
+/// A snapshot of the threads of some processes.
 pub(crate) struct Threads {
-    /// Their names and what they have used, by their folders in /proc.
+    /// Each thread's name and usage, by its directory in `/proc`.
     all: BTreeMap<PathBuf, (String, Usage)>,
     /// Reads and writes of files, pipes and event descriptors. Those of sockets are not counted.
     pub(crate) transfers: u64,
 }
 
 impl Threads {
-    /// The present ones of all `pids`.
+    /// Takes a snapshot of all threads of `pids`.
     pub(crate) fn of(pids: &[u32]) -> Result<Threads> {
         let mut all = BTreeMap::new();
         let mut transfers = 0;
         for pid in pids {
-            let folder = Path::new("/proc").join(pid.to_string());
-            transfers += count(&folder.join("io"), &["syscr:", "syscw:"])?;
-            for thread in fs::read_dir(folder.join("task")).with_context(|| format!("list the threads of {pid}"))? {
+            let directory = Path::new("/proc").join(pid.to_string());
+            transfers += count(&directory.join("io"), &["syscr:", "syscw:"])?;
+            for thread in fs::read_dir(directory.join("task")).with_context(|| format!("list the threads of {pid}"))? {
                 let thread = thread?.path();
-                // It may have ended since it was listed.
+                // The thread may have exited since it was listed.
                 if let Ok(used) = used(&thread) {
                     all.insert(thread, used);
                 }
@@ -95,7 +95,7 @@ impl Threads {
         Ok(Threads { all, transfers })
     }
 
-    /// What those of each name have used since `before`, but for those that have ended.
+    /// Returns the usage since `before`, summed by thread name. Threads that have exited are not included.
     pub(crate) fn since(&self, before: &Threads) -> BTreeMap<&str, Usage> {
         let mut kinds = BTreeMap::<&str, Usage>::new();
         for (thread, (name, now)) in &self.all {
@@ -109,7 +109,7 @@ impl Threads {
     }
 }
 
-/// A thread's name, and what it has used.
+/// Returns a thread's name and usage.
 fn used(thread: &Path) -> Result<(String, Usage)> {
     let cpu_ns = read(&thread.join("schedstat"))?.split(' ').next().context("a field of schedstat")?.parse()?;
     let switches = count(&thread.join("status"), &["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"])?;
@@ -123,9 +123,9 @@ fn read(file: &Path) -> Result<String> {
 }
 
 /// Fields of the `stat` of a process or a thread.
-fn stat<const COUNT: usize>(folder: &Path, fields: [usize; COUNT]) -> Result<[u64; COUNT]> {
-    let text = read(&folder.join("stat"))?;
-    // The name, in brackets, may hold anything.
+fn stat<const COUNT: usize>(directory: &Path, fields: [usize; COUNT]) -> Result<[u64; COUNT]> {
+    let text = read(&directory.join("stat"))?;
+    // The name, in parentheses, may contain any character.
     let all: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let mut values = [0_u64; COUNT];
     for (value, field) in values.iter_mut().zip(fields) {
@@ -134,7 +134,7 @@ fn stat<const COUNT: usize>(folder: &Path, fields: [usize; COUNT]) -> Result<[u6
     Ok(values)
 }
 
-/// The sum of the lines of a file that begin with these names.
+/// Sums the values on the lines of `file` that start with `names`.
 fn count(file: &Path, names: &[&str]) -> Result<u64> {
     let text = read(file)?;
     let mut sum = 0;
@@ -150,17 +150,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_is_counted_for_the_thread_that_did_it() {
+    fn attributes_usage_to_the_right_thread() {
         let of_this_process = || Threads::of(&[std::process::id()]).expect("it is there");
         let before = of_this_process();
-        let (done, told) = std::sync::mpsc::channel();
+        let (done, finished) = std::sync::mpsc::channel();
         let (release, released) = std::sync::mpsc::channel::<()>();
         let work = move || {
             done.send(std::hint::black_box(vec![1_u8; 8 << 20]).len()).expect("it is waited for");
             let _ = released.recv();
         };
         let worker = std::thread::Builder::new().name("some-work".into()).spawn(work).expect("there are threads");
-        told.recv().expect("it is done");
+        finished.recv().expect("it is done");
         let after = of_this_process();
         let used = after.since(&before)["some-work"];
         assert!(used.cpu_ns > 0 && used.faults > 0, "{used:?}");

@@ -1,4 +1,4 @@
-//! Clients that ask again as soon as they are answered.
+//! Closed-loop load: each client sends its next request once the previous response has arrived.
 
 use std::time::{Duration, Instant};
 
@@ -10,19 +10,19 @@ use weft_e2e::cluster::Cluster;
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 
-/// One client.
-pub(crate) trait Asks: Send + 'static {
+/// A client with one request in flight at a time.
+pub(crate) trait Asks/*=>LoadClient*/: Send + 'static {
     /// Waits until the next request is due. The wait does not count as latency.
     fn due(&mut self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Asks, and reads the whole answer. `turn`: how often it has asked before.
-    fn ask(&mut self, turn: usize) -> impl Future<Output = Result<()>> + Send;
+    /// Sends a request and reads the whole response. `turn` is the number of earlier requests.
+    fn ask/*=>send_request*/(&mut self, turn: usize) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// Has clients ask as fast as they are answered. Others do so before them for a fifth of the time, which is not counted.
-/// `events`: what one request brings.
+/// Measures clients in a closed loop, after a warm-up with separate clients for a fifth of `time`. `events` is the
+/// number of events per request.
 pub(crate) async fn measured<A: Asks>(
     cluster: &Cluster,
     name: &str,
@@ -30,19 +30,19 @@ pub(crate) async fn measured<A: Asks>(
     events: usize,
     time: Duration,
 ) -> Result<Figure> {
-    waits_for("answers");
+    waits_for("responses");
     race(clients().await?, time / 5).await.context(name.to_owned())?;
     let clients = clients().await?;
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let micros = race(clients, time).await?;
     let mut figure = Figure::new(name);
-    stretch.end()?.of(micros.len() * events as u64, &mut figure);
+    meter.end()?.of(micros.len() * events as u64, &mut figure);
     figure.percentiles(&micros);
     Ok(figure)
 }
 
-/// All clients at once for so long; microseconds of each answer.
-pub(crate) async fn race(all: Vec<impl Asks>, time: Duration) -> Result<Histogram<u64>> {
+/// Runs all clients concurrently for `time`, and returns the latencies in microseconds.
+pub(crate) async fn race/*=>run_closed_loop*/(all: Vec<impl Asks>, time: Duration) -> Result<Histogram<u64>> {
     let mut tasks = JoinSet::new();
     for mut client in all {
         tasks.spawn(async move {
@@ -64,7 +64,7 @@ pub(crate) async fn race(all: Vec<impl Asks>, time: Duration) -> Result<Histogra
     gather(tasks).await
 }
 
-/// Waits for all and adds up what they measured.
+/// Waits for all tasks and merges their histograms.
 pub(crate) async fn gather(mut tasks: JoinSet<Result<Histogram<u64>>>) -> Result<Histogram<u64>> {
     let mut all = micros()?;
     while let Some(measured) = tasks.join_next().await {

@@ -2,12 +2,12 @@
 
 use crate::figure::Figure;
 
-/// Prints a row for each figure, to stderr: stdout has the lines for programs. `columns`: their headings, and the measures below.
+/// Prints one row per figure to stderr, because stdout is reserved for JSON. Each column is (heading, measure).
 pub(crate) fn print(figures: &[Figure], columns: &[(&str, &str)]) {
     print_with(figures, columns, |figure, measure| figure.get(measure).map(number));
 }
 
-/// The same with cells of one's own, which are made of a figure and a measure.
+/// Like [`print()`], but `cell` formats each cell from its figure and measure.
 pub(crate) fn print_with<'a>(
     figures: impl IntoIterator<Item = &'a Figure>,
     columns: &[(&str, &str)],
@@ -22,7 +22,7 @@ pub(crate) fn print_with<'a>(
     }
 }
 
-/// Three digits at least, thousands separated.
+/// Formats a number with at least three digits and with thousands separators.
 pub(crate) fn number(value: f64) -> String {
     match value {
         value if value < 10.0 => format!("{value:.2}"),
@@ -30,8 +30,8 @@ pub(crate) fn number(value: f64) -> String {
         value => {
             let digits = format!("{value:.0}");
             let mut text = String::new();
-            for (place, digit) in digits.chars().enumerate() {
-                if place > 0 && (digits.len() - place).is_multiple_of(3) {
+            for (index, digit) in digits.chars().enumerate() {
+                if index > 0 && (digits.len() - index).is_multiple_of(3) {
                     text.push(',');
                 }
                 text.push(digit);

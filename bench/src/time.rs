@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-/// What the command line says of it.
+/// The duration options that most benchmarks share.
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Time {
-    /// Seconds for each figure. Default: 3 or 5, with --quick 1 or 2.
+    /// Seconds to measure each figure. The default depends on the benchmark: 2 to 5, or 1 to 2 with --quick.
     #[arg(long)]
     seconds: Option<u64>,
-    /// All figures within 2 to 4 minutes.
+    /// Use shorter runs, and finish in 2 to 4 minutes.
     #[arg(long)]
     quick: bool,
 }
 
 impl Time {
-    /// Of each figure: as many seconds as the command line says, else `usual`, or `quick` where it is to be quick.
+    /// Returns the time per figure: `--seconds` if given, otherwise `usual` seconds, or `quick` seconds with `--quick`.
     pub(crate) fn each(&self, usual: u64, quick: u64) -> Duration {
         Duration::from_secs(self.seconds.unwrap_or(self.pick(usual, quick)).max(1))
     }
 
-    /// What depends on `--quick`.
+    /// Returns `quick` with `--quick`, and `usual` otherwise.
     pub(crate) fn pick<T>(&self, usual: T, quick: T) -> T {
         if self.quick { quick } else { usual }
     }

@@ -1,6 +1,6 @@
 /*
- * Preloaded into nodes: counts their allocations, and the bytes that they have glibc copy. All add to the three numbers in the
- * file COUNTERS, in the order that memory.rs has.
+ * Preloaded into nodes to count their allocations and the bytes that glibc copies for them. All nodes add to the same three
+ * counters in the file COUNTERS. Their order matches `COLUMNS` in memory.rs.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -13,7 +13,7 @@
 
 enum { ALLOCATIONS, ALLOCATED_BYTES, COPIED_BYTES, COUNT };
 
-/* Looking for the allocator by dlsym would allocate. */
+/* Call glibc's allocator by its internal names, because dlsym itself allocates. */
 void *__libc_malloc(size_t), *__libc_calloc(size_t, size_t), *__libc_realloc(void *, size_t), *__libc_memalign(size_t, size_t);
 
 static uint64_t *counters;

@@ -1,4 +1,4 @@
-//! What one operation costs the nodes: processor time by stage and by kind of thread, memory, and what they ask of the kernel.
+//! Breaks down the nodes' cost per operation: CPU time by stage and by thread name, memory, and system calls.
 
 mod memory;
 mod stages;
@@ -23,20 +23,19 @@ use crate::race::{Asks, race};
 use crate::table;
 use crate::time::Time;
 
-/// Measures of processor time in microseconds begin so; a thread's name follows.
+/// The prefix of per-thread CPU measures, in microseconds. The thread's name follows it.
 const CPU_OF: &str = "cpu_us of ";
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Only the operations whose name begins so: publish, call.
+    /// Run only the operations whose name starts with this prefix: publish, call.
     #[arg(long, default_value = "")]
     only: String,
 }
 
-/// Measures all operations: a line of JSON for each on stdout, then tables on stderr.
+/// Measures every operation. Prints JSON lines to stdout and tables to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let time = args.time.each(5, 2);
     let mut parts = Parts::new(&args.only);
@@ -50,7 +49,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     parts.end(print)
 }
 
-/// What is counted. Stages and memory slow the nodes down, so each has a cluster of its own.
+/// What a run counts. Counting stages or memory slows the nodes down, so each kind gets its own cluster.
 #[derive(Clone, Copy)]
 enum Count<'a> {
     Threads { system_calls: bool },
@@ -59,7 +58,7 @@ enum Count<'a> {
 }
 
 impl Count<'_> {
-    /// What the nodes are started with.
+    /// Returns the environment variable that turns on this kind of counting in a node.
     fn variable(&self) -> Option<(&str, &str)> {
         match self {
             Count::Threads { .. } => None,
@@ -83,7 +82,7 @@ impl Count<'_> {
     }
 }
 
-/// All operations on a cluster of their own.
+/// Starts a cluster and measures every operation on it.
 async fn operations(parts: &mut Parts, time: Duration, count: Count<'_>) -> Result<()> {
     let variables = Vec::from_iter(count.variable());
     let cluster = settled_cluster(3, &variables).await?;
@@ -115,7 +114,7 @@ async fn operations(parts: &mut Parts, time: Duration, count: Count<'_>) -> Resu
     Ok(())
 }
 
-/// Whether system calls can be counted here. If not, it says why.
+/// Returns whether `perf` can count system calls on this machine. If not, prints the reason.
 async fn system_calls_are_counted() -> bool {
     let tried = async { Counting::begin(&[std::process::id()]).await?.end().await };
     tried
@@ -124,48 +123,48 @@ async fn system_calls_are_counted() -> bool {
         .is_ok()
 }
 
-/// Has clients ask as fast as they are answered, and divides what the nodes have used by the number of answers.
+/// Runs the clients in a closed loop, and divides the nodes' resource use by the number of responses.
 pub(crate) async fn cost<A: Asks>(
     cluster: &Cluster,
     name: &str,
     clients: impl AsyncFn() -> Result<Vec<A>>,
     time: Duration,
-    counts: bool,
+    count_system_calls: bool,
 ) -> Result<Figure> {
-    waits_for("answers");
+    waits_for("responses");
     let nodes = cluster.pids();
     let mut figure = Figure::new(name);
     race(clients().await?, time / 5).await?;
     let ready = clients().await?;
     let before = Threads::of(&nodes)?;
     let started = Instant::now();
-    let answers = race(ready, time).await?.len().max(1) as f64;
+    let responses = race(ready, time).await?.len().max(1) as f64;
     let seconds = started.elapsed().as_secs_f64();
     let after = Threads::of(&nodes)?;
 
-    figure.set("per_s", answers / seconds);
+    figure.set("per_s", responses / seconds);
     let kinds = after.since(&before);
-    let us = |cpu_ns: u64| cpu_ns as f64 / 1_000.0 / answers;
+    let us = |cpu_ns: u64| cpu_ns as f64 / 1_000.0 / responses;
     figure.set("cpu_us", us(kinds.values().map(|used| used.cpu_ns).sum()));
-    figure.set("switches", kinds.values().map(|used| used.switches).sum::<u64>() as f64 / answers);
-    figure.set("faults", kinds.values().map(|used| used.faults).sum::<u64>() as f64 / answers);
-    figure.set("reads_and_writes", (after.transfers - before.transfers) as f64 / answers);
+    figure.set("switches", kinds.values().map(|used| used.switches).sum::<u64>() as f64 / responses);
+    figure.set("faults", kinds.values().map(|used| used.faults).sum::<u64>() as f64 / responses);
+    figure.set("reads_and_writes", (after.transfers - before.transfers) as f64 / responses);
     for (thread, used) in &kinds {
         figure.set(&format!("{CPU_OF}{thread}"), us(used.cpu_ns));
     }
-    if counts {
-        // In a turn of its own: to count costs processor time, too.
+    if count_system_calls {
+        // Use a separate run, because counting system calls costs CPU time.
         let ready = clients().await?;
         let counting = Counting::begin(&nodes).await?;
-        let answers = race(ready, time).await?.len().max(1) as f64;
+        let responses = race(ready, time).await?.len().max(1) as f64;
         for (measure, count) in counting.end().await? {
-            figure.set(measure, count as f64 / answers);
+            figure.set(measure, count as f64 / responses);
         }
     }
     Ok(figure)
 }
 
-/// A table for each count.
+/// Prints one table per kind of count.
 fn print(figures: &[Figure]) {
     let ending = |figure: &Figure| [stages::ENDING, memory::ENDING].into_iter().find(|end| figure.name.ends_with(end));
     for figures in figures.chunk_by(|one, next| ending(one) == ending(next)) {
@@ -186,14 +185,14 @@ fn print_threads(figures: &[Figure]) {
     columns.extend([
         ("context switches", "switches"),
         ("system calls", "system_calls"),
-        ("of them futex", "futex_calls"),
-        ("reads and writes of files", "reads_and_writes"),
+        ("futex calls", "futex_calls"),
+        ("file reads and writes", "reads_and_writes"),
         ("page faults", "faults"),
     ]);
     table::print(figures, &columns);
 }
 
-/// Publishers, spread over the nodes. Each sends so many events of `event_bytes` at a time.
+/// Opens `count` publishers, spread over the nodes. Each sends `events` events of `event_bytes` per request.
 pub(crate) async fn publishers_of(
     nodes: &[Client],
     topic: &str,
@@ -201,19 +200,19 @@ pub(crate) async fn publishers_of(
     event_bytes: usize,
     events: u64,
 ) -> Result<Vec<Publisher>> {
-    let made = Arc::new(Events::of(event_bytes));
+    let generator = Arc::new(Events::of(event_bytes));
     let mut all = Vec::new();
     for (node, number) in nodes.iter().cycle().zip(0..count as u64) {
         let producer = node.producer(topic).open().await?;
-        // They begin with other keys, so that they do not all publish to one partition at a time.
-        all.push(Publisher { producer, made: made.clone(), events, next: number * 101 });
+        // Start at different keys, so that the publishers do not all hit one partition at once.
+        all.push(Publisher { producer, made: generator.clone(), events, next: number * 101 });
     }
     Ok(all)
 }
 
 pub(crate) struct Publisher {
     producer: Producer,
-    made: Arc<Events>,
+    made/*=>generator*/: Arc<Events>,
     events: u64,
     next: u64,
 }

@@ -1,4 +1,4 @@
-//! Processor time by stage, as nodes with `telemetry.stages` count it.
+//! CPU time by stage, as reported by nodes that run with `telemetry.stages`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,42 +12,43 @@ use crate::process::Threads;
 use crate::race::{Asks, race};
 use crate::table;
 
-/// Nodes that are started with it count.
+/// The environment variable that turns on stage timing in a node.
 pub(super) const VARIABLE: (&str, &str) = ("WEFT_TELEMETRY__STAGES", "true");
-/// What the names of the figures end with.
-pub(super) const ENDING: &str = ": stages";
-/// The stages, in the order of the way of a publish, then those of calls. `runtime`: what is in none.
+/// The suffix of these figures' names.
+pub(super) const ENDING/*=>SUFFIX*/: &str = ": stages";
+/// The stages in the order that a publish passes through them, then the stages of calls. `runtime` is the time outside
+/// any stage.
 const STAGES: [&str; 15] = [
     "door", "session", "forward", "link_out", "quic", "link_in", "owner", "raft", "journal", "apply", "segments",
     "receipt", "call", "instance", "runtime",
 ];
 
-/// Has clients ask as fast as they are answered, and divides the microseconds of each stage by the number of answers.
+/// Runs the clients in a closed loop, and divides each stage's microseconds by the number of responses.
 pub(super) async fn cost<A: Asks>(
     cluster: &Cluster,
     name: &str,
     clients: impl AsyncFn() -> Result<Vec<A>>,
     time: Duration,
 ) -> Result<Figure> {
-    waits_for("answers");
+    waits_for("responses");
     race(clients().await?, time / 5).await?;
     let ready = clients().await?;
     let before = seconds(cluster).await?;
     let threads = Threads::of(&cluster.pids())?;
-    let answers = race(ready, time).await?.len().max(1) as f64;
+    let responses = race(ready, time).await?.len().max(1) as f64;
     let all_ns: u64 = Threads::of(&cluster.pids())?.since(&threads).values().map(|used| used.cpu_ns).sum();
     let mut figure = Figure::new(format!("{name}{ENDING}"));
     let mut left_us = all_ns as f64 / 1e3;
     for (stage, after) in seconds(cluster).await? {
         let us = (after - before.get(&stage).unwrap_or(&0.0)) * 1e6;
-        figure.set(&stage, us / answers);
+        figure.set(&stage, us / responses);
         left_us -= us;
     }
-    figure.set("runtime", left_us / answers);
+    figure.set("runtime", left_us / responses);
     Ok(figure)
 }
 
-/// What each stage has taken so far, at all nodes together.
+/// Returns each stage's CPU seconds so far, summed over all nodes.
 async fn seconds(cluster: &Cluster) -> Result<BTreeMap<String, f64>> {
     let mut stages = BTreeMap::new();
     for node in 0..cluster.pids().len() {

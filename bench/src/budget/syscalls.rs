@@ -1,4 +1,4 @@
-//! System calls of the nodes, counted by `perf`: /proc does not tell them.
+//! Counts the nodes' system calls with `perf`, because `/proc` does not report them.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,18 +7,18 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-/// What is counted: measures of a figure, and the names of the kernel's tracepoints.
+/// The counters, as (measure, kernel tracepoint).
 const COUNTED: [(&str, &str); 2] =
     [("system_calls", "raw_syscalls:sys_enter"), ("futex_calls", "syscalls:sys_enter_futex")];
 
-/// How long `perf` may take to begin. It does not say when it has.
+/// How long to wait for `perf` to attach. It gives no signal when it is ready.
 const BEGIN: Duration = Duration::from_millis(500);
 
-/// A `perf` that counts.
-pub(super) struct Counting(Child);
+/// A running `perf stat`.
+pub(super) struct Counting/*=>SyscallCounter*/(Child);
 
 impl Counting {
-    /// Begins to count those of these processes.
+    /// Starts counting the system calls of `pids`.
     pub(super) async fn begin(pids: &[u32]) -> Result<Counting> {
         let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
         let mut perf = Command::new("perf");
@@ -30,24 +30,24 @@ impl Counting {
         Ok(Counting(perf))
     }
 
-    /// Ends it; returns how many there were, by measure.
+    /// Stops `perf` and returns the count for each measure.
     ///
     /// # Errors
-    /// What `perf` says if it may not count.
+    /// Returns the output of `perf` if it could not count, for example for lack of permission.
     pub(super) async fn end(self) -> Result<Vec<(&'static str, u64)>> {
         let pid = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("perf has ended")?;
         kill_process(pid, Signal::INT).context("stop perf")?;
-        let said = self.0.wait_with_output().await.context("wait for perf")?.stderr;
-        let said = String::from_utf8_lossy(&said);
-        COUNTED.iter().map(|(measure, event)| Ok((*measure, counted(&said, event)?))).collect()
+        let output = self.0.wait_with_output().await.context("wait for perf")?.stderr;
+        let output = String::from_utf8_lossy(&output);
+        COUNTED.iter().map(|(measure, event)| Ok((*measure, counted(&output, event)?))).collect()
     }
 }
 
-/// The number in the line of an event: `29,,raw_syscalls:sys_enter,992160,100.00,,`.
-fn counted(said: &str, event: &str) -> Result<u64> {
-    let line = said.lines().find(|line| line.split(',').nth(2) == Some(event));
+/// Parses the count from the event's line, such as `29,,raw_syscalls:sys_enter,992160,100.00,,`.
+fn counted(output: &str, event: &str) -> Result<u64> {
+    let line = output.lines().find(|line| line.split(',').nth(2) == Some(event));
     let number = line.and_then(|line| line.split(',').next()?.parse().ok());
-    number.with_context(|| format!("perf does not count {event}: {}", said.trim()))
+    number.with_context(|| format!("perf does not count {event}: {}", output.trim()))
 }
 
 #[cfg(test)]
@@ -55,9 +55,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_is_in_the_line_of_its_event() {
-        let said = "2176,,raw_syscalls:sys_enter,797,100.00,,\n<not counted>,,syscalls:sys_enter_futex,0,100.00,,\n";
-        assert_eq!(counted(said, COUNTED[0].1).expect("it is counted"), 2_176);
-        assert!(counted(said, COUNTED[1].1).is_err());
+    fn parses_count_of_each_event() {
+        let output = "2176,,raw_syscalls:sys_enter,797,100.00,,\n<not counted>,,syscalls:sys_enter_futex,0,100.00,,\n";
+        assert_eq!(counted(output, COUNTED[0].1).expect("it is counted"), 2_176);
+        assert!(counted(output, COUNTED[1].1).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! An echo of bytes over gRPC, both sides by tonic, as an application would have it.
+//! A gRPC echo server and client. Both use tonic, as a typical application would.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -25,28 +25,28 @@ pub(crate) const SERVICE: &str = "bench.Echo";
 const UNARY: &str = "/bench.Echo/Unary";
 const CHAT: &str = "/bench.Echo/Chat";
 
-/// Serves on a free port of loopback, prints it, and goes on until it is killed.
+/// Serves on a free loopback port until killed. Prints the port first.
 pub(crate) async fn serve() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("bind")?;
     println!("{}", listener.local_addr()?.port());
-    // The server's own setting does not reach connections that it did not accept itself.
+    // The server's `tcp_nodelay` setting does not apply to connections from an external listener.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     Ok(Server::builder().add_service(Echo).serve_with_incoming(incoming).await?)
 }
 
-/// A connection to an echo, or to a proxy before it.
+/// Connects to an echo server, or to a proxy in front of it.
 pub(crate) async fn connect(address: &str) -> Result<Echoing> {
     Ok(Echoing::over(channel(address).await?))
 }
 
-/// The same before anything is spoken over it.
+/// Opens a plain channel to `address`.
 pub(super) async fn channel(address: &str) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
     endpoint.connect().await.with_context(|| format!("connect to {address}"))
 }
 
-/// A channel of tonic, or one of the SDK, which has TLS and a token.
-pub(crate) trait Carries:
+/// Either a tonic channel or an SDK channel, which adds TLS and a token.
+pub(crate) trait Carries/*=>GrpcChannel*/:
     GrpcService<Body, ResponseBody = Body, Error = tonic::transport::Error, Future: Send> + Clone + Send + 'static
 {
 }
@@ -56,28 +56,28 @@ impl Carries for weft_sdk::Channel {}
 
 /// The client's side of one connection.
 #[derive(Clone)]
-pub(crate) struct Echoing<C = Channel>(tonic::client::Grpc<C>);
+pub(crate) struct Echoing/*=>EchoClient*/<C = Channel>(tonic::client::Grpc<C>);
 
 impl<C: Carries> Echoing<C> {
     pub(super) fn over(channel: C) -> Echoing<C> {
         Echoing(tonic::client::Grpc::new(channel))
     }
 
-    /// One call, there and back.
+    /// Makes one unary call and checks the response's length.
     pub(crate) async fn unary(&mut self, data: Bytes) -> Result<()> {
         self.0.ready().await?;
-        let answer = self.0.unary(Request::new(data.clone()), PathAndQuery::from_static(UNARY), Raw).await?;
-        anyhow::ensure!(answer.get_ref().len() == data.len(), "the echo is of another length");
+        let response = self.0.unary(Request::new(data.clone()), PathAndQuery::from_static(UNARY), Raw).await?;
+        anyhow::ensure!(response.get_ref().len() == data.len(), "the response length differs from the request's");
         Ok(())
     }
 
-    /// A stream: what is sent comes back.
+    /// Opens a bidirectional stream that echoes each message.
     pub(crate) async fn chat(&mut self) -> Result<(mpsc::Sender<Bytes>, Streaming<Bytes>)> {
         let (send, messages) = mpsc::channel(4);
         self.0.ready().await?;
         let messages = Request::new(ReceiverStream::new(messages));
-        let answers = self.0.streaming(messages, PathAndQuery::from_static(CHAT), Raw).await?;
-        Ok((send, answers.into_inner()))
+        let responses = self.0.streaming(messages, PathAndQuery::from_static(CHAT), Raw).await?;
+        Ok((send, responses.into_inner()))
     }
 }
 
@@ -127,7 +127,7 @@ impl StreamingService<Bytes> for Echo {
     }
 }
 
-/// Bytes as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy)]
 struct Raw;
 

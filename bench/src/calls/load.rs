@@ -1,4 +1,4 @@
-//! The loads: what a client does for some seconds on one way.
+//! The workloads that a client runs against one route.
 
 use std::time::{Duration, Instant};
 
@@ -15,22 +15,21 @@ use crate::figure::micros;
 use crate::http1::Posts;
 use crate::race::{Asks, gather, race};
 
-/// A load.
 #[derive(Clone, Copy)]
 pub(super) enum Load {
-    /// Unary calls without a pause: connections, calls in flight over all of them, bytes.
+    /// Back-to-back unary calls. `in_flight` is the total over all connections.
     Unary { connections: usize, in_flight: usize, bytes: usize },
-    /// Unary calls of 100 bytes at a fixed rate, measured from when they were due.
+    /// Unary calls of 100 bytes at this rate per second. Latency counts from when each call was due.
     Rate(u32),
-    /// Streams on four connections, one message of 100 bytes going to and fro on each.
+    /// Streams over four connections, each with one 100-byte message in flight.
     Chat { streams: usize },
-    /// Calls of Thrift, the next one on each connection after the answer to the one before.
+    /// Thrift calls, with one in flight per connection.
     Thrift { wire: Wire, connections: usize, bytes: usize },
-    /// The same with requests of HTTP/1.1.
+    /// HTTP/1.1 requests, with one in flight per connection.
     Http { connections: usize, bytes: usize },
 }
 
-/// Runs a load; microseconds of each call or message.
+/// Runs a load and returns the latency of each call or message, in microseconds.
 pub(super) async fn run(load: Load, address: &str, time: Duration) -> Result<Histogram<u64>> {
     match load {
         Load::Unary { connections, in_flight, bytes } => {
@@ -57,19 +56,19 @@ async fn connections(address: &str, count: usize) -> Result<Vec<Echoing>> {
     Ok(all)
 }
 
-/// Clients that call an echo of gRPC with so many bytes, each one call at a time: `in_flight` of them over so many connections.
+/// Returns `in_flight` gRPC echo clients that share `count` connections. Each makes one call of `bytes` at a time.
 pub(crate) async fn callers(address: &str, count: usize, in_flight: usize, bytes: usize) -> Result<Vec<Caller>> {
     Ok(callers_over(&try_join_all((0..count).map(|_| grpc::channel(address))).await?, in_flight, bytes))
 }
 
-/// The same over connections that are there.
+/// Like [`callers`], but uses existing channels.
 pub(crate) fn callers_over<C: Carries>(channels: &[C], in_flight: usize, bytes: usize) -> Vec<Caller<C>> {
     let data = Bytes::from(vec![b'x'; bytes]);
     let caller = |channel: &C| Caller { echo: Echoing::over(channel.clone()), data: data.clone() };
     channels.iter().cycle().take(in_flight).map(caller).collect()
 }
 
-/// One of them.
+/// A gRPC echo client that makes one call at a time.
 pub(crate) struct Caller<C = Channel> {
     echo: Echoing<C>,
     data: Bytes,
@@ -105,17 +104,17 @@ async fn chat(address: &str, streams: usize, time: Duration) -> Result<Histogram
     let connections = connections(address, 4).await?;
     let data = Bytes::from(vec![b'x'; 100]);
     let mut tasks = JoinSet::new();
-    for place in 0..streams {
-        let mut echo = connections[place % 4].clone();
+    for index in 0..streams {
+        let mut echo = connections[index % 4].clone();
         let data = data.clone();
         tasks.spawn(async move {
-            let (send, mut answers) = echo.chat().await?;
+            let (send, mut responses) = echo.chat().await?;
             let mut measured = micros()?;
             let end = Instant::now() + time;
             while Instant::now() < end {
                 let sent = Instant::now();
                 send.send(data.clone()).await?;
-                answers.message().await?.context("the echo of a message")?;
+                responses.message().await?.context("the echo of a message")?;
                 measured.saturating_record(sent.elapsed().as_micros() as u64);
             }
             Ok(measured)

@@ -1,11 +1,11 @@
-//! The figures of calls: an echo called directly, through one node, through two, and through other proxies beside them.
+//! Call benchmarks: an echo server is called directly, through one node, through two nodes, and through other proxies.
 
 mod envoy;
 mod grpc;
 mod load;
 mod proxies;
 mod thrift;
-mod ways;
+mod ways/*=>routes*/;
 
 use std::time::Duration;
 
@@ -28,10 +28,10 @@ pub(crate) use self::proxies::{Process, installed, start_echo};
 pub(crate) use self::thrift::{Wire, call as thrift_call, read_head};
 pub(crate) use self::ways::start_behind;
 
-/// How long a way may leave its last calls without an answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long a route may take to finish its last calls after the measured time.
+const ANSWER_MAX/*=>RESPONSE_TIMEOUT*/: Duration = Duration::from_secs(10);
 
-/// Headings and measures of the table.
+/// The table's columns, as (heading, measure).
 const COLUMNS: [(&str, &str); 4] = [
     ("per second", "calls_per_s"),
     ("p50 us", "p50_us"),
@@ -39,7 +39,7 @@ const COLUMNS: [(&str, &str); 4] = [
     ("proxy's CPU s per million", "proxy_cpu_s_per_million"),
 ];
 
-/// What the echo speaks.
+/// The echo server's protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Protocol {
     Grpc,
@@ -49,7 +49,7 @@ pub(crate) enum Protocol {
 }
 
 impl Protocol {
-    /// As the command line has it.
+    /// Returns the protocol's name on the command line.
     fn name(self) -> &'static str {
         match self {
             Protocol::Grpc => "grpc",
@@ -59,18 +59,17 @@ impl Protocol {
     }
 }
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Rounds; all ways run in each, so that what disturbs one disturbs the others. The median is printed.
+    /// Number of rounds. Each round measures every route, so that noise affects all alike. The median is printed.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Only the loads whose name begins so.
+    /// Run only the loads whose name starts with this prefix.
     #[arg(long, default_value = "")]
     only: String,
-    /// Only the ways whose name begins so.
+    /// Measure only the routes whose name starts with this prefix.
     #[arg(long, default_value = "")]
     way: String,
 }
@@ -108,7 +107,7 @@ const fn framed(connections: usize, bytes: usize) -> Load {
     Load::Thrift { wire: Wire::FramedBinary, connections, bytes }
 }
 
-/// The echo, as a process of its own.
+/// Runs the echo server. The benchmarks start it as a separate process.
 pub(crate) async fn echo(protocol: Protocol) -> Result<()> {
     match protocol {
         Protocol::Grpc => grpc::serve().await,
@@ -117,7 +116,7 @@ pub(crate) async fn echo(protocol: Protocol) -> Result<()> {
     }
 }
 
-/// Runs all loads and prints one JSON line for each way, then a table.
+/// Runs every load. Prints one JSON line per load and route, then a table.
 pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let time = args.time.each(3, 1);
@@ -135,43 +134,43 @@ pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     outcome.and(parts.end(print))
 }
 
-/// Whether any load of gRPC is.
+/// Returns whether `--only` selects any gRPC load.
 pub(crate) fn is_wanted(parts: &Parts) -> bool {
     GRPC.iter().any(|(name, _)| parts.wants(name))
 }
 
-/// Runs all loads, each as a part with a figure for each way whose name begins with `way`.
+/// Runs each load as one part, with a figure for each route whose name starts with `route_prefix`.
 pub(crate) async fn measured(
     parts: &mut Parts,
     protocol: Protocol,
-    way: &str,
+    route_prefix: &str,
     rounds: u32,
     time: Duration,
 ) -> Result<()> {
-    let mut ways = Ways::open(protocol).await?;
-    ways.all.retain(|it| it.name.starts_with(way));
+    let mut routes = Ways::open(protocol).await?;
+    routes.all.retain(|it| it.name.starts_with(route_prefix));
     let loads = match protocol {
         Protocol::Grpc => &GRPC[..],
         Protocol::Thrift => &THRIFT,
         Protocol::Http => &HTTP,
     };
     for (name, load) in loads {
-        let all = time * rounds * ways.all.len() as u32;
-        parts.run(name, all, || compare(name, *load, &ways.all, rounds, time)).await;
+        let all = time * rounds * routes.all.len() as u32;
+        parts.run(name, all, || compare(name, *load, &routes.all, rounds, time)).await;
     }
     Ok(())
 }
 
-/// Measures all ways under one load, in alternating rounds. A way that never responds has no figure.
-async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
-    let mut measured: Vec<Rounds> = ways.iter().map(|way| Rounds::new(name, way.name)).collect();
+/// Measures every route under one load, in alternating rounds. A route that never responds gets no figure.
+async fn compare(name: &str, load: Load, routes: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
+    let mut measured: Vec<Rounds> = routes.iter().map(|route| Rounds::new(name, route.name)).collect();
     for _ in 0..rounds.max(1) {
-        for (way, measured) in ways.iter().zip(&mut measured) {
-            waits_for("answers of the echo");
-            measured.push(in_time(time + ANSWER_MAX, Box::pin(measure(way, load, time))).await);
+        for (route, measured) in routes.iter().zip(&mut measured) {
+            waits_for("responses from the echo server");
+            measured.push(in_time(time + ANSWER_MAX, Box::pin(measure(route, load, time))).await);
         }
     }
-    let rounds_of = |name: &str| ways.iter().position(|way| way.name == name).map(|index| &measured[index]);
+    let rounds_of = |name: &str| routes.iter().position(|route| route.name == name).map(|index| &measured[index]);
     let summary = |name: &str| {
         let weft = match name {
             ONE_HOP | TWO_HOPS => None,
@@ -180,7 +179,7 @@ async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Durati
         };
         rounds_of(name)?.summary(weft)
     };
-    let mut figures: Vec<Figure> = ways.iter().filter_map(|way| summary(way.name)).collect();
+    let mut figures: Vec<Figure> = routes.iter().filter_map(|route| summary(route.name)).collect();
     if let Some(haproxy) = summary(HAPROXY) {
         let direct_us = summary(DIRECT).and_then(|direct| direct.get("p50_us"));
         for figure in figures.iter_mut().skip_while(|figure| figure.name != haproxy.name).skip(1) {
@@ -204,17 +203,17 @@ fn compare_with_haproxy(figure: &mut Figure, haproxy: &Figure, direct_us: Option
     }
 }
 
-async fn measure(way: &Way, load: Load, time: Duration) -> Result<Figure> {
-    let before = Cpu::of(&way.processes)?;
+async fn measure(route: &Way, load: Load, time: Duration) -> Result<Figure> {
+    let before = Cpu::of(&route.processes)?;
     let started = std::time::Instant::now();
-    let micros = load::run(load, &way.address, time).await?;
+    let micros = load::run(load, &route.address, time).await?;
     let seconds = started.elapsed().as_secs_f64();
-    let cpu = Cpu::of(&way.processes)?.since(&before).total();
-    let mut figure = Figure::new(way.name);
+    let cpu = Cpu::of(&route.processes)?.since(&before).total();
+    let mut figure = Figure::new(route.name);
     figure.set("calls_per_s", (micros.len() as f64 / seconds).round());
     figure.set("p50_us", micros.value_at_quantile(0.5) as f64);
     figure.set("p99_us", micros.value_at_quantile(0.99) as f64);
-    if !way.processes.is_empty() {
+    if !route.processes.is_empty() {
         figure.set("proxy_cpu_s_per_million", cpu / (micros.len().max(1) as f64 / 1e6));
     }
     Ok(figure)

@@ -1,4 +1,4 @@
-//! The processes between client and echo: other proxies, if they are installed; and the echo.
+//! Starts the echo server and the third-party proxies, if they are installed.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -21,7 +21,7 @@ impl Process {
         Ok(Process(child))
     }
 
-    /// Its id and those of its children.
+    /// Returns the IDs of this process and its direct children.
     pub(crate) fn tree(&self) -> Vec<u32> {
         let id = self.0.id();
         let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
@@ -39,23 +39,23 @@ impl Drop for Process {
     }
 }
 
-/// Another proxy than Weft: where it listens, and its processes.
+/// A running third-party proxy.
 pub(super) struct Proxy {
     pub(super) address: String,
     pub(super) processes: Vec<Process>,
 }
 
-/// Whether a program is in `PATH`.
+/// Checks that a program is in `PATH`.
 ///
 /// # Errors
-/// It is not, and `how` to get it.
-pub(crate) fn installed(program: &str, how: &str) -> Result<()> {
+/// If it is missing, the error includes `install_hint`.
+pub(crate) fn installed(program: &str, install_hint: &str) -> Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    ensure!(std::env::split_paths(&path).any(|it| it.join(program).is_file()), "there is no {program} in PATH: {how}");
+    ensure!(std::env::split_paths(&path).any(|it| it.join(program).is_file()), "{program} is not in PATH: {install_hint}");
     Ok(())
 }
 
-/// Starts what all proxies have behind them; returns its address, too.
+/// Starts the echo server, and returns its process and address.
 pub(crate) fn start_echo(protocol: Protocol) -> Result<(Process, String)> {
     let executable = std::env::current_exe().context("find this executable")?;
     let mut process = Process::start(Command::new(executable).args(["echo", protocol.name()]).stdout(Stdio::piped()))?;
@@ -68,15 +68,15 @@ pub(super) fn free_address() -> Result<String> {
     Ok(TcpListener::bind("127.0.0.1:0").context("find a free port")?.local_addr()?.to_string())
 }
 
-/// Before an echo of gRPC or HTTP/1.1.
-pub(super) fn start_nginx(folder: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
+/// Starts nginx in front of a gRPC or HTTP/1.1 echo server.
+pub(super) fn start_nginx(directory: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
     installed("nginx", "install the package `nginx`")?;
     let address = free_address()?;
-    let (speaks, pass) = match protocol {
+    let (protocol_option, pass) = match protocol {
         Protocol::Grpc => (" http2", "grpc_pass grpc://echo; grpc_read_timeout 1h; grpc_send_timeout 1h;"),
         _ => ("", "proxy_pass http://echo; proxy_http_version 1.1; proxy_set_header Connection \"\";"),
     };
-    let root = folder.display();
+    let root = directory.display();
     let text = format!(
         "daemon off; worker_processes 2; pid {root}/nginx.pid; error_log {root}/nginx.log;
          events {{ worker_connections 4096; }}
@@ -86,44 +86,44 @@ pub(super) fn start_nginx(folder: &Path, echo: &str, protocol: Protocol) -> Resu
            uwsgi_temp_path {root}/d; scgi_temp_path {root}/e;
            upstream echo {{ server {echo}; keepalive 64; keepalive_requests 100000000; }}
            server {{
-             listen {address}{speaks}; keepalive_requests 100000000; client_max_body_size 0;
+             listen {address}{protocol_option}; keepalive_requests 100000000; client_max_body_size 0;
              location / {{ {pass} }}
            }}
          }}"
     );
-    let file = folder.join("nginx.conf");
+    let file = directory.join("nginx.conf");
     fs::write(&file, text)?;
-    let log = fs::File::create(folder.join("nginx.out"))?;
-    start_proxy(Command::new("nginx").arg("-c").arg(&file).arg("-p").arg(folder).stderr(log), address)
+    let log = fs::File::create(directory.join("nginx.out"))?;
+    start_proxy(Command::new("nginx").arg("-c").arg(&file).arg("-p").arg(directory).stderr(log), address)
 }
 
-/// Before an echo of any protocol: gRPC and HTTP/1.1 by their requests, Thrift by its bytes.
-pub(super) fn start_haproxy(folder: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
+/// Starts HAProxy in front of an echo server: in HTTP mode for gRPC and HTTP/1.1, and in TCP mode for Thrift.
+pub(super) fn start_haproxy(directory: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
     installed("haproxy", "install the package `haproxy`")?;
     let address = free_address()?;
-    let (mode, speaks, reuse) = match protocol {
+    let (mode, protocol_option, reuse) = match protocol {
         Protocol::Grpc => ("http", " proto h2", ""),
-        // Else it opens a connection for the first request of each client.
+        // Without `http-reuse`, HAProxy opens a backend connection for each client's first request.
         Protocol::Http => ("http", "", "http-reuse always\n  "),
         Protocol::Thrift => ("tcp", "", ""),
     };
     let text = format!(
         "global\n  nbthread 2\n\
          defaults\n  mode {mode}\n  timeout connect 5s\n  timeout client 1h\n  timeout server 1h\n\
-         frontend clients\n  bind {address}{speaks}\n  default_backend echo\n\
-         backend echo\n  {reuse}server one {echo}{speaks}\n"
+         frontend clients\n  bind {address}{protocol_option}\n  default_backend echo\n\
+         backend echo\n  {reuse}server one {echo}{protocol_option}\n"
     );
-    let file = folder.join("haproxy.cfg");
+    let file = directory.join("haproxy.cfg");
     fs::write(&file, text)?;
-    let log = fs::File::create(folder.join("haproxy.out"))?;
+    let log = fs::File::create(directory.join("haproxy.out"))?;
     start_proxy(Command::new("haproxy").arg("-db").arg("-f").arg(&file).stderr(log), address)
 }
 
-/// Starts a proxy and gives it a moment to refuse its configuration.
+/// Starts a proxy, and waits briefly in case it rejects its configuration and exits.
 pub(super) fn start_proxy(command: &mut Command, address: String) -> Result<Proxy> {
     let mut process = Process::start(command)?;
     std::thread::sleep(Duration::from_millis(500));
     let ended = process.0.try_wait()?;
-    ensure!(ended.is_none(), "it ended at once: {ended:?}");
+    ensure!(ended.is_none(), "the proxy exited immediately: {ended:?}");
     Ok(Proxy { address, processes: vec![process] })
 }

@@ -1,4 +1,4 @@
-//! The same echo over Thrift: a string there and back, one call at a time on each connection.
+//! A Thrift echo server and client. Each connection has one call in flight, whose argument is a string.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -12,20 +12,20 @@ use weft_thrift_wire::{Envelope, Error, Head, Limits, Message, MessageType, Mess
 use crate::figure::Figure;
 use crate::race::Asks;
 
-/// How a client and its server speak.
+/// A combination of Thrift transport and protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wire {
     FramedBinary,
     UnframedCompact,
 }
 
-/// What the names of the figures of `heads` begin with.
+/// The name prefix of the figures from [`heads`].
 pub(super) const HEADS: &str = "detection and head";
 
-pub(super) const WAYS: [Wire; 2] = [Wire::FramedBinary, Wire::UnframedCompact];
+pub(super) const WAYS/*=>WIRES*/: [Wire; 2] = [Wire::FramedBinary, Wire::UnframedCompact];
 
 impl Wire {
-    /// The service whose instance speaks so.
+    /// Returns the name of the service that is registered with this encoding.
     pub(super) fn service(self) -> &'static str {
         match self {
             Wire::FramedBinary => "Echo",
@@ -33,8 +33,8 @@ impl Wire {
         }
     }
 
-    /// The same as `weft service register --thrift` takes it.
-    pub(super) fn speaks(self) -> &'static str {
+    /// Returns the value for `weft service register --thrift`.
+    pub(super) fn speaks/*=>flag_value*/(self) -> &'static str {
         match self {
             Wire::FramedBinary => "binary,framed",
             Wire::UnframedCompact => "compact,unframed",
@@ -42,7 +42,7 @@ impl Wire {
     }
 }
 
-/// Serves on a free port of loopback, prints it, and goes on until it is killed.
+/// Serves on a free loopback port until killed. Prints the port first.
 pub(crate) async fn serve() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("bind")?;
     println!("{}", listener.local_addr()?.port());
@@ -52,15 +52,15 @@ pub(crate) async fn serve() -> Result<()> {
     }
 }
 
-/// Answers the calls of one connection, until it ends.
-async fn answer(mut io: TcpStream) -> Result<()> {
+/// Serves one connection until it closes.
+async fn answer/*=>serve_connection*/(mut io: TcpStream) -> Result<()> {
     io.set_nodelay(true)?;
     let mut buffer = BytesMut::new();
     let transport = loop {
         match weft_thrift_wire::detect(&buffer) {
             Ok(Opening::Thrift(transport)) => break transport,
-            Ok(Opening::Tls) => anyhow::bail!("the echo has no TLS"),
-            Err(Error::Incomplete) => ensure!(io.read_buf(&mut buffer).await? > 0, "it ended before it began"),
+            Ok(Opening::Tls) => anyhow::bail!("the echo server does not support TLS"),
+            Err(Error::Incomplete) => ensure!(io.read_buf(&mut buffer).await? > 0, "the connection closed before the first call"),
             Err(error) => return Err(error.into()),
         }
     };
@@ -69,8 +69,8 @@ async fn answer(mut io: TcpStream) -> Result<()> {
         let Message { payload, envelope } = next(&mut io, &mut messages, &mut buffer).await?;
         let (head, arguments) = Head::split(&payload)?;
         let name = head.name.rsplit(':').next().unwrap_or_default();
-        let answer = Head { kind: MessageType::Reply, name, ..head }.join(&result(head.protocol, &arguments));
-        io.write_all(&envelope.wrap(answer)).await?;
+        let reply = Head { kind: MessageType::Reply, name, ..head }.join(&result(head.protocol, &arguments));
+        io.write_all(&envelope.wrap(reply)).await?;
     }
 }
 
@@ -78,23 +78,24 @@ async fn next(io: &mut TcpStream, messages: &mut Messages, buffer: &mut BytesMut
     loop {
         match messages.next(buffer) {
             Ok(message) => return Ok(message),
-            Err(Error::Incomplete) => ensure!(io.read_buf(buffer).await? > 0, "the other end has hung up"),
+            Err(Error::Incomplete) => ensure!(io.read_buf(buffer).await? > 0, "the peer closed the connection"),
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// The struct `{1: string}` as `{0: string}`: a result is a struct whose field 0 is what was returned.
+/// Turns the argument struct `{1: string}` into the result struct `{0: string}`. Field 0 holds the return value.
 fn result(protocol: Protocol, arguments: &Bytes) -> Vec<u8> {
     match protocol {
-        // A type, and two bytes of the field's id.
+        // The field header is a type byte and a two-byte field ID.
         Protocol::Binary => [&[11, 0, 0], &arguments[3..]].concat(),
-        // One byte has the type and how far the id is from the last; 0 is no distance, so the id is a byte of its own.
+        // The short field header holds the type and an ID delta. A delta of 0 selects the long form, where the ID
+        // follows in its own byte.
         _ => [&[8, 0], &arguments[1..]].concat(),
     }
 }
 
-/// The struct `{1: string}` with a string of so many bytes.
+/// Encodes the struct `{1: string}` with a string of length `bytes`.
 fn arguments(protocol: Protocol, bytes: usize) -> Vec<u8> {
     let mut out = match protocol {
         Protocol::Binary => [&[11, 0, 1][..], &(bytes as u32).to_be_bytes()].concat(),
@@ -114,7 +115,7 @@ fn arguments(protocol: Protocol, bytes: usize) -> Vec<u8> {
     out
 }
 
-/// A call with a string of `bytes`, as it is sent.
+/// Encodes a complete call whose string has length `bytes`.
 pub(crate) fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
     let (protocol, transport, envelope) = match wire {
         Wire::FramedBinary => (Protocol::Binary, Transport::Framed, Envelope::Framed),
@@ -125,7 +126,8 @@ pub(crate) fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
     (transport, envelope.wrap(head.join(&arguments(protocol, bytes))))
 }
 
-/// What it costs to tell a call's transport, find its end and read its head: on one core, without a node, `time` for each way.
+/// Measures the cost of detecting a call's transport, finding its end and parsing its header. Runs on one core without
+/// a node, for `time` per encoding.
 pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
     const CALLS: u32 = 1_000;
     let mut figures = Vec::new();
@@ -148,25 +150,25 @@ pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Takes the first call out of a buffer, as a door does that knows nothing of the connection yet.
+/// Takes the first call from a buffer, as the Thrift frontend does on a new connection.
 pub(crate) fn read_head(buffer: &mut BytesMut) -> Result<()> {
     let Opening::Thrift(transport) = weft_thrift_wire::detect(black_box(&buffer[..]))? else {
-        anyhow::bail!("a call is no TLS")
+        anyhow::bail!("the call was detected as TLS")
     };
     let message = Messages::new(transport, Limits::default()).next(buffer)?;
     black_box(Head::read(&message.payload)?);
     Ok(())
 }
 
-/// The client's side of one connection to an echo, or to a proxy before it.
-pub(super) struct Echoing {
+/// A client connection to an echo server, or to a proxy in front of it.
+pub(super) struct Echoing/*=>EchoClient*/ {
     io: TcpStream,
     messages: Messages,
     buffer: BytesMut,
     call: Vec<u8>,
 }
 
-/// Connects; each call will have a string of `bytes`.
+/// Connects a client whose calls carry a string of length `bytes`.
 pub(super) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<Echoing> {
     let io = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
     io.set_nodelay(true)?;
@@ -177,9 +179,9 @@ pub(super) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<E
 impl Asks for Echoing {
     async fn ask(&mut self, _: usize) -> Result<()> {
         self.io.write_all(&self.call).await?;
-        let answer = next(&mut self.io, &mut self.messages, &mut self.buffer).await?;
-        let (head, result) = Head::split(&answer.payload)?;
-        ensure!(head.kind == MessageType::Reply, "the echo answered {:?}: {result:?}", head.kind);
+        let reply = next(&mut self.io, &mut self.messages, &mut self.buffer).await?;
+        let (head, result) = Head::split(&reply.payload)?;
+        ensure!(head.kind == MessageType::Reply, "the echo server returned {:?}: {result:?}", head.kind);
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! The ways from client to echo: direct, through Weft, and through other proxies if they are installed.
+//! The routes from the client to the echo server: direct, through Weft, and through other proxies if they are
+//! installed.
 
 use std::time::{Duration, Instant};
 
@@ -12,40 +13,40 @@ use crate::http1::{ECHO_HOST, Posts};
 use crate::parts::{in_time, waits_for};
 use crate::race::Asks;
 
-/// How long a way may take to answer its first call.
-const ANSWERS_MAX: Duration = Duration::from_secs(20);
+/// How long a route may take to serve its first call.
+const ANSWERS_MAX/*=>READY_TIMEOUT*/: Duration = Duration::from_secs(20);
 
-/// The way through HAProxy.
+/// The route through HAProxy.
 pub(super) const HAPROXY: &str = "HAProxy";
-/// The way without a proxy.
+/// The route without a proxy.
 pub(super) const DIRECT: &str = "direct";
-/// That through two Envoys, with mTLS between them.
+/// The route through two Envoys, with mTLS between them.
 pub(super) const TWO_ENVOYS: &str = "two Envoys";
-/// That through the echo's home node.
+/// The route through the echo server's home node.
 pub(super) const ONE_HOP: &str = "Weft, one hop";
-/// That through another node, and then the home node.
+/// The route through another node and then the home node.
 pub(super) const TWO_HOPS: &str = "Weft, two hops";
 
-/// One way: its name, where it begins, and the processes between client and echo.
-pub(super) struct Way {
+/// A route to the echo server: the address that clients connect to, and the proxy processes whose CPU time is measured.
+pub(super) struct Way/*=>Route*/ {
     pub(super) name: &'static str,
     pub(super) address: String,
     pub(super) processes: Vec<u32>,
 }
 
-/// All ways, and what keeps them open.
-pub(super) struct Ways {
+/// All routes, and the processes that must stay alive for them.
+pub(super) struct Ways/*=>Routes*/ {
     pub(super) all: Vec<Way>,
     _cluster: Cluster,
     _processes: Vec<Process>,
-    _folder: TempDir,
+    _folder/*=>_directory*/: TempDir,
 }
 
 impl Ways {
-    /// Starts the echo, a cluster of three nodes whose first is the echo's home, and where they are found nginx (not for
-    /// Thrift), HAProxy and Envoy (for gRPC).
+    /// Starts the echo server and three nodes, of which the first is its home node. Also starts these proxies if they
+    /// are installed: HAProxy, nginx (except for Thrift) and Envoy (only for gRPC).
     pub(super) async fn open(protocol: Protocol) -> Result<Ways> {
-        let folder = TempDir::with_prefix("weft-bench-calls-").context("make a folder for configurations")?;
+        let directory = TempDir::with_prefix("weft-bench-calls-").context("create a directory for configurations")?;
         let (echo, address) = start_echo(protocol)?;
         let cluster = Cluster::start(3).await?;
         register(&cluster.addresses()[0], &address, protocol)?;
@@ -53,12 +54,12 @@ impl Ways {
         let mut all = vec![Way { name: DIRECT, address: address.clone(), processes: Vec::new() }];
         let mut proxies = Vec::new();
         if protocol != Protocol::Thrift {
-            proxies.push(("nginx", start_nginx(folder.path(), &address, protocol)));
+            proxies.push(("nginx", start_nginx(directory.path(), &address, protocol)));
         }
-        proxies.push((HAPROXY, start_haproxy(folder.path(), &address, protocol)));
+        proxies.push((HAPROXY, start_haproxy(directory.path(), &address, protocol)));
         if protocol == Protocol::Grpc {
-            proxies.push(("Envoy", envoy::start_one(folder.path(), &address)));
-            proxies.push((TWO_ENVOYS, envoy::start_two(folder.path(), &address)));
+            proxies.push(("Envoy", envoy::start_one(directory.path(), &address)));
+            proxies.push((TWO_ENVOYS, envoy::start_two(directory.path(), &address)));
         }
         for (name, started) in proxies {
             let answering = async {
@@ -67,25 +68,25 @@ impl Ways {
             };
             match answering.await {
                 Ok(proxy) => {
-                    // Only now: workers may have been started by the first call.
+                    // List the processes only after the first call, which may have started workers.
                     let pids = proxy.processes.iter().flat_map(Process::tree).collect();
                     all.push(Way { name, address: proxy.address, processes: pids });
                     processes.extend(proxy.processes);
                 }
-                Err(error) => eprintln!("{name} is left out: {error:#}"),
+                Err(error) => eprintln!("skipping {name}: {error:#}"),
             }
         }
-        let doors = match protocol {
+        let listeners = match protocol {
             Protocol::Grpc | Protocol::Http => cluster.addresses(),
             Protocol::Thrift => cluster.thrift_addresses(),
         };
-        for (name, door) in [(ONE_HOP, &doors[0]), (TWO_HOPS, &doors[1])] {
-            all.push(Way { name, address: door.clone(), processes: cluster.pids() });
+        for (name, listener) in [(ONE_HOP, &listeners[0]), (TWO_HOPS, &listeners[1])] {
+            all.push(Way { name, address: listener.clone(), processes: cluster.pids() });
         }
-        for way in &all {
-            answers(&way.address, protocol).await.with_context(|| format!("the way {}", way.name))?;
+        for route in &all {
+            answers(&route.address, protocol).await.with_context(|| format!("route {}", route.name))?;
         }
-        Ok(Ways { all, _cluster: cluster, _processes: processes, _folder: folder })
+        Ok(Ways { all, _cluster: cluster, _processes: processes, _folder: directory })
     }
 }
 
@@ -98,11 +99,11 @@ fn register(node: &str, echo: &str, protocol: Protocol) -> Result<()> {
         Protocol::Http => register(&["http:echo", "--host", ECHO_HOST]).map(drop),
         Protocol::Thrift => thrift::WAYS
             .into_iter()
-            .try_for_each(|way| register(&[&format!("thrift:{}", way.service()), "--thrift", way.speaks()]).map(drop)),
+            .try_for_each(|wire| register(&[&format!("thrift:{}", wire.service()), "--thrift", wire.speaks()]).map(drop)),
     }
 }
 
-/// Starts an echo of gRPC that the first node is the home of. It ends when it is dropped.
+/// Starts a gRPC echo server whose home is the first node. Dropping the result kills the server.
 pub(crate) async fn start_behind(cluster: &Cluster) -> Result<Process> {
     let (echo, address) = start_echo(Protocol::Grpc)?;
     let nodes = cluster.addresses();
@@ -113,9 +114,9 @@ pub(crate) async fn start_behind(cluster: &Cluster) -> Result<Process> {
     Ok(echo)
 }
 
-/// Waits until calls at this address are answered.
-async fn answers(address: &str, protocol: Protocol) -> Result<()> {
-    waits_for("an answer of the echo");
+/// Waits until a call to `address` succeeds.
+async fn answers/*=>wait_until_ready*/(address: &str, protocol: Protocol) -> Result<()> {
+    waits_for("a response from the echo server");
     let deadline = Instant::now() + ANSWERS_MAX;
     loop {
         match in_time(ANSWERS_MAX, Box::pin(answer(address, protocol))).await {
@@ -126,8 +127,8 @@ async fn answers(address: &str, protocol: Protocol) -> Result<()> {
     }
 }
 
-/// One call.
-async fn answer(address: &str, protocol: Protocol) -> Result<()> {
+/// Makes one call. For Thrift, makes one per encoding.
+async fn answer/*=>probe*/(address: &str, protocol: Protocol) -> Result<()> {
     match protocol {
         Protocol::Grpc => grpc::connect(address).await?.unary("first".into()).await,
         Protocol::Thrift => {

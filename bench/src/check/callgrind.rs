@@ -11,54 +11,54 @@ use weft_e2e::machine::{in_ci, in_target, unpack};
 use super::pieces::{COUNTED, PIECES, TURNS};
 use super::{Measurement, said};
 
-/// One that starts.
+/// A working Callgrind installation.
 pub(super) struct Callgrind {
     /// Where its package is unpacked, if it is not installed.
     unpacked: Option<PathBuf>,
 }
 
 impl Callgrind {
-    /// The machine's own. A machine of the checks alone gets Debian's: unpacked, since callgrind needs none of the symbols and
-    /// debuggers that would be installed with it.
+    /// Finds Valgrind on this machine. If there is none and this is CI, unpacks Debian's package. A full install would
+    /// also pull in debug symbols and debuggers, which Callgrind does not need.
     ///
     /// # Errors
-    /// There is none, and why.
+    /// Fails if no working Valgrind is available.
     pub(super) fn find() -> Result<Callgrind> {
-        let folder = in_target("bench-valgrind")?;
-        let own = || Callgrind { unpacked: Some(folder.clone()) };
+        let directory = in_target("bench-valgrind")?;
+        let own = || Callgrind { unpacked: Some(directory.clone()) };
         if let Some(found) = [own(), Callgrind { unpacked: None }].into_iter().find(|it| it.version().is_some()) {
             return Ok(found);
         }
-        ensure!(in_ci(), "there is no valgrind: install the package `valgrind`");
-        unpack("valgrind", &folder).context("there is no valgrind, and Debian's cannot be had")?;
+        ensure!(in_ci(), "valgrind is not installed; install the package `valgrind`");
+        unpack("valgrind", &directory).context("valgrind is not installed, and Debian's package could not be unpacked")?;
         own().version().context("Debian's valgrind does not start here")?;
         Ok(own())
     }
 
-    /// `None`: it does not start.
+    /// Returns `None` if Valgrind does not start.
     pub(super) fn version(&self) -> Option<String> {
         said(self.command().arg("--version"))
     }
 
-    /// Runs all pieces in one process. `slower`: each does more than is counted for it.
+    /// Runs all pieces in one process. With `slower`, each runs 10% more iterations than its count is divided by.
     pub(super) fn count(&self, slower: bool) -> Result<Measurement> {
-        let folder = TempDir::with_prefix("weft-bench-check-").context("make a folder for the counts")?;
+        let directory = TempDir::with_prefix("weft-bench-check-").context("create a directory for the counts")?;
         let turns = if slower { TURNS + TURNS / 10 } else { TURNS };
         let mut command = self.command();
-        // Only within that function, and only on its thread; a file each time that it returns.
+        // Count only inside that function and on its thread, and write one file each time it returns.
         command.args([format!("--toggle-collect={COUNTED}"), format!("--dump-after={COUNTED}")]);
-        command.arg(format!("--callgrind-out-file={}", folder.path().join("counts").display()));
+        command.arg(format!("--callgrind-out-file={}", directory.path().join("counts").display()));
         let executable = std::env::current_exe().context("find this executable")?;
         command
             .args(["--compress-strings=no", "--compress-pos=no"])
             .arg(&executable)
             .args(["pieces", &turns.to_string()]);
         let output = command.output().context("start valgrind")?;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "the pieces ended with {}: {complaint}", output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "the pieces ended with {}: {stderr}", output.status);
         let mut counts = Measurement::default();
         for ((name, _), part) in PIECES.iter().zip(1..) {
-            let dump = fs::read_to_string(folder.path().join(format!("counts.{part}")));
+            let dump = fs::read_to_string(directory.path().join(format!("counts.{part}")));
             let dump = dump.with_context(|| format!("read the count of {name}"))?;
             let total = total(&dump).with_context(|| format!("nothing of {name} was counted"))?;
             let own = in_object(&dump, &executable.to_string_lossy());
@@ -70,15 +70,15 @@ impl Callgrind {
     }
 
     fn command(&self) -> Command {
-        let program = self.unpacked.as_ref().map_or("valgrind".into(), |folder| folder.join("usr/bin/valgrind"));
+        let program = self.unpacked.as_ref().map_or("valgrind".into(), |directory| directory.join("usr/bin/valgrind"));
         let mut command = Command::new(program);
-        command.envs(self.unpacked.iter().map(|folder| ("VALGRIND_LIB", folder.join("usr/libexec/valgrind"))));
+        command.envs(self.unpacked.iter().map(|directory| ("VALGRIND_LIB", directory.join("usr/libexec/valgrind"))));
         command.args(["--tool=callgrind", "--quiet"]);
         command
     }
 }
 
-/// The instructions in a file of callgrind, if there are any.
+/// Returns the total in a Callgrind output file, or `None` if it is missing or zero.
 fn total(dump: &str) -> Option<u64> {
     dump.lines().find_map(|line| line.strip_prefix("totals:"))?.trim().parse().ok().filter(|total| *total > 0)
 }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_of_nothing_is_none() {
+    fn zero_total_is_none() {
         assert_eq!(total("events: Ir\nfn=(1) main\n0 12\n\ntotals: 4711\n"), Some(4_711));
         assert_eq!(total("events: Ir\n\ntotals: 0\n"), None);
     }

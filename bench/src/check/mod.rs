@@ -1,5 +1,5 @@
-//! The guard against slower code: instructions of the pure hot pieces, against a baseline. Unlike times, they are the same on a
-//! busy machine.
+//! Detects performance regressions by comparing the instruction counts of hot code paths with a baseline. Unlike
+//! timings, the counts do not change on a busy machine.
 
 mod callgrind;
 pub(crate) mod pieces;
@@ -16,19 +16,19 @@ use self::callgrind::Callgrind;
 use crate::figure::Figure;
 use crate::table;
 
-/// The counts that were blessed, and what they hold for.
+/// The file with the baseline counts and the build conditions under which they were recorded.
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.json");
 /// The baseline's two sets of counts.
 const TOTAL: &str = "instructions";
 const OWN: &str = "instructions_without_system_libraries";
 const HOW_TO_BLESS: &str =
     "record a new baseline with `.ci/run --only 'build binaries' && target/debug/weft-bench check --bless`";
-/// How many more instructions than its baseline a piece may take.
+/// How far a piece may exceed its baseline.
 const TOLERANCE_PERCENT: u64 = 5;
 /// The exit code of a check that could not run on this machine.
 const SKIPPED: u8 = 77;
 
-/// The variables that change how code is built, as they were when this was.
+/// The environment variables that affect code generation, with their values when this binary was built.
 const SETTINGS: [(&str, Option<&str>); 5] = [
     ("CARGO_INCREMENTAL", option_env!("CARGO_INCREMENTAL")),
     ("CARGO_PROFILE_DEV_CODEGEN_UNITS", option_env!("CARGO_PROFILE_DEV_CODEGEN_UNITS")),
@@ -37,7 +37,7 @@ const SETTINGS: [(&str, Option<&str>); 5] = [
     ("RUSTFLAGS", option_env!("RUSTFLAGS")),
 ];
 
-/// Instructions of one turn, by the names of the pieces.
+/// Instructions per iteration, by piece name.
 type Counts = BTreeMap<String, u64>;
 
 /// The counts of one run.
@@ -48,21 +48,20 @@ struct Measurement {
     own: Counts,
 }
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Writes the baseline anew.
+    /// Record a new baseline.
     #[arg(long)]
     bless: bool,
-    /// Has each piece do a tenth more than is counted for it: the check must fail.
+    /// Run 10% more iterations than are accounted for, to verify that the check fails.
     #[arg(long = "break", value_parser = ["slower"], conflicts_with = "bless")]
     broken: Option<String>,
 }
 
-/// Counts, and compares with the baseline: a line of JSON for each piece on stdout, then a table on stderr.
+/// Counts instructions and compares them with the baseline. Prints JSON lines to stdout and a table to stderr.
 ///
 /// # Errors
-/// A piece has become dearer, or has no baseline.
+/// Fails if a piece exceeds its baseline or has none.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let callgrind = match Callgrind::find() {
         Ok(callgrind) => callgrind,
@@ -125,7 +124,8 @@ fn comparison(blessed: &Value, here: &Value) -> Comparison {
     if system.is_empty() { Comparison::Total } else { Comparison::Own }
 }
 
-/// All that counts depend on beside the code. The C library allocates and copies, by the instructions that it finds.
+/// Returns everything other than the code that affects the counts. This includes the CPU's features, by which the C
+/// library picks its allocation and copy routines.
 fn conditions(callgrind: &Callgrind) -> Value {
     let has_avx2 = fs::read_to_string("/proc/cpuinfo").is_ok_and(|flags| flags.contains(" avx2"));
     let mut conditions = json!({
@@ -141,14 +141,14 @@ fn conditions(callgrind: &Callgrind) -> Value {
     conditions
 }
 
-/// What a program prints, if it runs and ends well.
-fn said(command: &mut Command) -> Option<String> {
+/// Returns a command's trimmed stdout, or `None` if the command fails.
+fn said/*=>stdout_of*/(command: &mut Command) -> Option<String> {
     let output = command.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// A sentence for each piece that is past the tolerance, or on one side alone.
-fn dearer(blessed: &Counts, counted: &Counts) -> Vec<String> {
+/// Returns a message for each piece that exceeds the tolerance, or that is missing from either set of counts.
+fn dearer/*=>regressions*/(blessed: &Counts, counted: &Counts) -> Vec<String> {
     let judge = |(name, count): (&String, &u64)| match blessed.get(name) {
         None => Some(format!("{name} has no baseline")),
         Some(before) if count * 100 > before * (100 + TOLERANCE_PERCENT) => {
@@ -169,13 +169,13 @@ fn print(blessed: &Counts, counted: &Counts) {
             figure.count("baseline", *before);
             figure.set("percent", 100.0 * *count as f64 / *before as f64);
             if count * 100 < before * (100 - TOLERANCE_PERCENT) {
-                eprintln!("{name} has become cheaper: `--bless` keeps it so");
+                eprintln!("{name} is below its baseline; run with `--bless` to record the improvement");
             }
         }
         println!("{}", figure.to_json());
         figures.push(figure);
     }
-    table::print(&figures, &[("instructions", "instructions"), ("baseline", "baseline"), ("percent of it", "percent")]);
+    table::print(&figures, &[("instructions", "instructions"), ("baseline", "baseline"), ("% of baseline", "percent")]);
 }
 
 #[cfg(test)]
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_five_percent_fail() {
+    fn fails_above_five_percent_over_baseline() {
         let check = |counted: &[(&str, u64)]| {
             let counted = counted.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect();
             dearer(&Counts::from([("apply".to_owned(), 1_000)]), &counted)

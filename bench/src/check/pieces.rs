@@ -1,4 +1,5 @@
-//! The pure pieces that every event or call passes. Each does the same in every run: no clock, no chance and no thread decides.
+//! The pure code paths ("pieces") that every event or call passes through. Each is deterministic: its work does not
+//! depend on time, randomness or thread scheduling.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -17,15 +18,15 @@ use weft_proto::v1::Balance;
 use crate::calls::{Wire, read_head, thrift_call};
 use crate::events::Events;
 
-/// Turns of each piece that are counted.
+/// The number of counted iterations per piece.
 pub(super) const TURNS: u64 = 100;
-/// The function whose instructions are counted, as callgrind matches names.
+/// The Callgrind pattern for the function whose instructions are counted.
 pub(super) const COUNTED: &str = "*pieces::counted_turns";
 
-/// One turn, which is given its number: 0, 1, 2 and so on. It fails if it has not done its work.
+/// Runs one iteration, given its index from 0. Fails if the iteration did not do the expected work.
 type Turn = Box<dyn FnMut(u64) -> Result<()>>;
 
-/// The names, and what prepares so many turns of each.
+/// Each piece's name, and a function that prepares it for a given number of iterations.
 pub(super) const PIECES: [(&str, fn(u64) -> Result<Turn>); 8] = [
     ("batch check, 100 events", |_| batch_check()),
     ("shard apply, a batch of 1", |turns| shard_apply(turns, 1)),
@@ -39,7 +40,7 @@ pub(super) const PIECES: [(&str, fn(u64) -> Result<Turn>); 8] = [
 
 const EVENT_BYTES: usize = 128;
 
-/// Runs so many turns of each piece, after one that is not counted: it does what is done only once.
+/// Runs `turns` iterations of each piece, after one uncounted iteration that absorbs one-time initialization.
 pub(crate) fn run(turns: u64) -> Result<()> {
     for (name, prepare) in PIECES {
         let mut turn = prepare(turns + 1).context(name)?;
@@ -57,7 +58,7 @@ fn counted_turns(turn: &mut Turn, turns: u64) -> Result<()> {
     Ok(())
 }
 
-/// A producer's batch of so many events, after `before` others of that size.
+/// Builds a producer batch of `count` events, whose sequence numbers follow `before` batches of the same size.
 fn batch(events: &Events, count: u64, before: u64) -> Result<Bytes> {
     let mut packer = Packer::new(Limits::default());
     (0..count).try_for_each(|number| packer.push(&events.make(number), 1))?;
@@ -89,7 +90,7 @@ fn shard_apply(turns: u64, count: u64) -> Result<Turn> {
     }))
 }
 
-/// Events of as many keys come, are given to a consumer, and are acked; the acks are committed.
+/// One iteration delivers events with distinct keys to a consumer, acks them, and commits the acks.
 fn group_dispatch() -> Result<Turn> {
     const EVENTS: u64 = 100;
     let epoch = Epoch(1);
@@ -122,15 +123,15 @@ fn group_dispatch() -> Result<Turn> {
 
 fn route_choose() -> Result<Turn> {
     let idle = Candidate { open: true, failing: false, weight: 100, in_flight: 0, latency_us: 900, hash: 0 };
-    let candidate = |place: u32| Candidate { open: place != 3, in_flight: place % 5, ..idle };
+    let candidate = |index: u32| Candidate { open: index != 3, in_flight: index % 5, ..idle };
     let all: Vec<Candidate> = (0..16).map(candidate).collect();
     Ok(Box::new(move |turn| {
         let random = weft_cluster::rng::mix(turn);
-        choose(Balance::LeastRequest, None, all.len(), |place| all[place], turn, random).map(drop).context("a choice")
+        choose(Balance::LeastRequest, None, all.len(), |index| all[index], turn, random).map(drop).context("a choice")
     }))
 }
 
-/// Some frames lie within a datagram, and some across two.
+/// Some frames fit in one datagram, and others span two.
 fn link_frames() -> Result<Turn> {
     let frame = [&200_u32.to_be_bytes()[..], &[b'x'; 200]].concat();
     let chunks: Vec<Bytes> = frame.repeat(100).chunks(1_200).map(Bytes::copy_from_slice).collect();
@@ -148,7 +149,7 @@ fn thrift_head(turns: u64, wire: Wire) -> Result<Turn> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn every_piece_does_its_work() {
+    fn every_piece_runs() {
         super::run(3).expect("each turn checks what it has done");
     }
 }

@@ -1,4 +1,4 @@
-//! What becomes of throughput and cost as a cluster grows: more nodes, more topics, more connections, more shards.
+//! Measures how throughput and cost scale with the number of nodes, topics, connections and shards.
 
 mod plot;
 
@@ -21,23 +21,23 @@ use crate::spine::{idle, kills};
 use crate::table;
 use crate::time::Time;
 
-/// How large a cluster is.
+/// The dimensions of a cluster under test.
 #[derive(Clone, Copy)]
 struct Size {
     nodes: usize,
     topics: usize,
-    /// Of clients, spread over the nodes. `None`: one to each node.
+    /// Client connections, spread over the nodes. `None` means one per node.
     connections: Option<usize>,
     shards: u32,
     /// The load, in events per second. `None`: as much as the cluster accepts.
     rate: Option<u32>,
 }
 
-/// The size that all others differ from in one thing, and its name.
+/// The baseline size. Each entry of `SIZES` changes at most one dimension.
 const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64, rate: None };
 const BASE: &str = "3 nodes, 1 topic, 64 shards";
 
-/// A cluster of its own for each.
+/// Each size is measured on a new cluster.
 const SIZES: [(&str, Size); 10] = [
     (BASE, SMALL),
     ("5 nodes", Size { nodes: 5, ..SMALL }),
@@ -61,25 +61,25 @@ const PACED_SIZES: [(&str, Size); 4] = [
     ("20,000/s, 7 nodes", Size { nodes: 7, rate: Some(20_000), ..SMALL }),
 ];
 
-/// Clients that publish, over all nodes, each with one request at a time.
+/// The total number of publishers. Each has one request in flight.
 const PUBLISHERS: usize = 32;
 const REQUEST_EVENTS: usize = 100;
 const EVENT_BYTES: usize = 128;
 
-/// Topics that are created, or connections that are opened, at a time.
+/// How many topics are created, or connections opened, concurrently.
 const CREATED_AT_ONCE: usize = 64;
-/// Topics after which it is said how long they took.
-const TOLD_EVERY: usize = 10_000;
-/// What a topic may take.
+/// Progress is printed after each group of this many topics.
+const TOLD_EVERY/*=>PROGRESS_EVERY*/: usize = 10_000;
+/// The time allowed for creating one topic.
 const TOPIC_MAX: Duration = Duration::from_millis(5);
 /// Time for the shards to learn of new topics, before anything is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 /// How long a node may take to stop, and to start again.
 const RESTART_MAX: Duration = Duration::from_secs(60);
-/// Owners that are killed among many topics.
+/// How many owner kills the unused-topics benchmark measures.
 const KILLS: u32 = 3;
 
-/// Headings and measures of the tables: of all sizes, and of topics that nobody uses.
+/// The columns, as (heading, measure), of the table of sizes. `UNUSED_COLUMNS` is for the table of unused topics.
 const COLUMNS: [(&str, &str); 5] = [
     ("events/s", "events_per_s"),
     ("CPU s per million", "node_cpu_s_per_million"),
@@ -90,32 +90,30 @@ const COLUMNS: [(&str, &str); 5] = [
 const UNUSED_COLUMNS: [(&str, &str); 5] = [
     ("created per second", "created_per_s"),
     ("MiB of the largest node", "resident_mib_max"),
-    ("% of a core at rest, per node", "cpu_percent"),
-    ("s until a node is back", "restart_s"),
+    ("% of a core when idle, per node", "cpu_percent"),
+    ("s to restart a node", "restart_s"),
     ("ms from a kill to the next commit", "failover_ms"),
 ];
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Only the rows whose name begins so, for example "5 nodes" or "10,000 topics".
+    /// Run only the rows whose name starts with this prefix, such as "5 nodes" or "10,000 topics".
     #[arg(long, default_value = "")]
     only: String,
-    /// Measures instead what so many topics cost that nobody uses, up to 100,000: to create them, at rest, when a node
-    /// starts again, and when an owner is killed.
+    /// Instead, measure the cost of this many unused topics (up to 100,000): creation, idle load, restart and failover.
     #[arg(long)]
     topics: Option<u32>,
     /// Partitions of each topic.
     #[arg(long, default_value_t = PARTITIONS)]
     partitions: u32,
-    /// Draws the figures into this file.
+    /// Plot the results to this file.
     #[arg(long, value_name = "FILE", conflicts_with = "topics")]
     svg: Option<PathBuf>,
 }
 
-/// Measures all sizes: a line of JSON for each on stdout, then a table on stderr.
+/// Measures every size. Prints JSON lines to stdout and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let time = args.time.each(5, 2);
     let partitions = args.partitions;
@@ -143,7 +141,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     ended.and(drawn)
 }
 
-/// All topics get events in turn, and all connections carry them in turn.
+/// Measures one size. Requests rotate over all topics and all connections.
 async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Result<Figure> {
     waits_for("a healthy cluster");
     let topics = size.topics;
@@ -151,13 +149,13 @@ async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Res
     let variables = [("WEFT_RAFT__SHARDS", shards.as_str())];
     let cluster = settled_cluster(size.nodes, &variables).await?;
     waits_for("connections");
-    let doors = cluster.addresses().into_iter().cycle().take(size.connections.unwrap_or(size.nodes));
-    let connecting = stream::iter(doors).map(|door| Client::connect([door])).buffered(CREATED_AT_ONCE);
+    let addresses = cluster.addresses().into_iter().cycle().take(size.connections.unwrap_or(size.nodes));
+    let connecting = stream::iter(addresses).map(|address| Client::connect([address])).buffered(CREATED_AT_ONCE);
     let clients: Vec<Client> = connecting.try_collect().await.context("connect")?;
     create(&clients[0], 0..topics, partitions).await?;
     tokio::time::sleep(SETTLE).await;
-    let made = Events::of(EVENT_BYTES);
-    let events: Vec<Event> = (0..REQUEST_EVENTS as u64).map(|number| made.make(number)).collect();
+    let generator = Events::of(EVENT_BYTES);
+    let events: Vec<Event> = (0..REQUEST_EVENTS as u64).map(|number| generator.make(number)).collect();
     let publishers = async || {
         let publisher = |first| {
             let own = clients.iter().cycle().skip(first).step_by(PUBLISHERS).take(clients.len().div_ceil(PUBLISHERS));
@@ -171,7 +169,7 @@ async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Res
     Ok(figure)
 }
 
-/// Publishes to one topic after the other, over one of its connections after the other.
+/// A publisher that rotates over all topics and over its own connections.
 struct Publisher {
     clients: Vec<Client>,
     events: Vec<Event>,
@@ -216,7 +214,7 @@ async fn create(client: &Client, numbers: Range<usize>, partitions: u32) -> Resu
     stream::iter(created).buffer_unordered(CREATED_AT_ONCE).try_collect().await
 }
 
-/// Topics without events, on three nodes.
+/// Measures the cost of `count` empty topics on three nodes.
 async fn unused(name: &str, count: usize, partitions: u32, time: Duration) -> Result<Figure> {
     let mut cluster = Cluster::start(3).await?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;

@@ -1,10 +1,10 @@
-//! The figures of growth as a picture: a column for each thing that grows, a row for each measure.
+//! Plots the scaling results as SVG, with one column per dimension and one row per measure.
 
 use super::BASE;
 use crate::figure::Figure;
 use crate::table::number;
 
-/// What grows, and its steps: what the axis says, and the name of the figure.
+/// Each dimension and its steps, as (axis label, figure name).
 const COLUMNS: [(&str, [(&str, &str); 3]); 4] = [
     ("nodes", [("3", BASE), ("5", "5 nodes"), ("7", "7 nodes")]),
     ("topics", [("1", BASE), ("100", "100 topics"), ("10,000", "10,000 topics")]),
@@ -12,13 +12,13 @@ const COLUMNS: [(&str, [(&str, &str); 3]); 4] = [
     ("shards", [("8", "8 shards"), ("64", BASE), ("1,024", "1,024 shards")]),
 ];
 
-/// Headings, measures, what these are divided by, and the classes that give the colours.
+/// Each row as (heading, measure, divisor, CSS class for the colour).
 const ROWS: [(&str, &str, f64, &str); 2] = [
     ("Thousands of events per second (more is better)", "events_per_s", 1_000.0, "rate"),
     ("CPU microseconds per event, of all nodes together (less is better)", "node_cpu_s_per_million", 1.0, "cost"),
 ];
 
-/// Sizes and places of the panels, in pixels.
+/// The size and position of the panels, in pixels.
 const WIDTH: f64 = 180.0;
 const HEIGHT: f64 = 130.0;
 const LEFT: f64 = 62.0;
@@ -26,7 +26,7 @@ const TOP: f64 = 106.0;
 const COLUMN_STEP: f64 = 198.0;
 const ROW_STEP: f64 = 216.0;
 
-/// It has a background of its own, so that it can be read whatever the page's is.
+/// The start of the SVG. It draws its own background, so that it is legible on any page.
 const HEAD: &str = r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 506" font-family="sans-serif" font-size="12">
 <title>Throughput and cost of Weft with more nodes, topics, connections and shards</title>
 <style>
@@ -41,40 +41,40 @@ const HEAD: &str = r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 5
 <text class="faint" x="24" y="55">Events of 128 B, three replicas, all nodes and clients on one machine. What does not grow: 3 nodes, 1 topic, 64 shards.</text>
 "#;
 
-/// The SVG. Steps without a figure are left out. The panels of a row have one scale, which begins at 0.
+/// Renders the SVG, omitting steps that have no figure. The panels of a row share a scale that starts at 0.
 pub(super) fn svg(figures: &[Figure]) -> String {
     let mut svg = HEAD.to_owned();
     for ((heading, measure, unit, class), row) in ROWS.into_iter().zip(0_u8..) {
         let value = |name: &str| Some(figures.iter().find(|figure| figure.name == name)?.get(measure)? / unit);
-        let most = scale(figures.iter().filter_map(|figure| value(&figure.name)).fold(0.0, f64::max));
+        let max = scale(figures.iter().filter_map(|figure| value(&figure.name)).fold(0.0, f64::max));
         let top = TOP + ROW_STEP * f64::from(row);
         svg += &text(24.0, top - 14.0, r#"font-size="13" font-weight="600""#, heading);
         for part in [0.0, 0.5, 1.0] {
-            let label = format!("{}", (most * part * 1e3).round() / 1e3);
+            let label = format!("{}", (max * part * 1e3).round() / 1e3);
             svg += &text(LEFT - 8.0, top + HEIGHT * (1.0 - part) + 4.0, r#"class="faint" text-anchor="end""#, &label);
         }
-        for ((grows, steps), column) in COLUMNS.into_iter().zip(0_u8..) {
+        for ((dimension, steps), column) in COLUMNS.into_iter().zip(0_u8..) {
             let left = LEFT + COLUMN_STEP * f64::from(column);
             svg += &format!("<g class=\"{class}\" transform=\"translate({left} {top})\" text-anchor=\"middle\">\n");
-            svg += &panel(grows, steps.map(|(label, name)| (label, value(name))), most);
+            svg += &panel(dimension, steps.map(|(label, name)| (label, value(name))), max);
             svg += "</g>\n";
         }
     }
     svg + "</svg>\n"
 }
 
-/// `most`: the value at its upper edge.
-fn panel(grows: &str, steps: [(&str, Option<f64>); 3], most: f64) -> String {
+/// Renders one panel, whose top edge represents `max`.
+fn panel(dimension: &str, steps: [(&str, Option<f64>); 3], max: f64) -> String {
     let middle = HEIGHT / 2.0;
     let mut svg = format!("<rect class=\"panel\" width=\"{WIDTH}\" height=\"{HEIGHT}\"/>\n");
     svg += &format!("<path class=\"grid\" d=\"M0 0h{WIDTH}M0 {middle}h{WIDTH}M0 {HEIGHT}h{WIDTH}\"/>\n");
-    svg += &text(WIDTH / 2.0, HEIGHT + 35.0, "", grows);
+    svg += &text(WIDTH / 2.0, HEIGHT + 35.0, "", dimension);
     let mut points = Vec::new();
     for ((label, value), step) in steps.into_iter().zip(0_u8..) {
         let x = WIDTH * (f64::from(step) + 0.5) / 3.0;
         svg += &text(x, HEIGHT + 17.0, r#"class="faint""#, label);
         if let Some(value) = value {
-            let y = HEIGHT * (1.0 - value / most);
+            let y = HEIGHT * (1.0 - value / max);
             points.push(format!("{x:.1},{y:.1}"));
             svg += &format!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>\n");
             svg += &text(x, y - 10.0, "", &number(value));
@@ -87,7 +87,7 @@ fn text(x: f64, y: f64, attributes: &str, words: &str) -> String {
     format!("<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{words}</text>\n")
 }
 
-/// A round number above the largest value, with room for its label.
+/// Returns a round upper bound for the axis that leaves space for the largest value's label.
 fn scale(largest: f64) -> f64 {
     let needed = (largest * 1.2).max(1.0);
     let power = 10_f64.powf(needed.log10().floor());
@@ -100,7 +100,7 @@ mod tests {
     use crate::growth::SIZES;
 
     #[test]
-    fn every_size_has_its_place_and_every_step_its_size() {
+    fn plot_steps_match_measured_sizes() {
         let figure = |name: &str| {
             let mut figure = Figure::new(name);
             figure.set("events_per_s", 300_000.0);

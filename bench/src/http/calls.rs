@@ -1,4 +1,4 @@
-//! A gRPC service called with JSON, and as it is.
+//! Compares calling a gRPC service through JSON transcoding with calling it natively.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ use crate::figure::Figure;
 use crate::race::{Asks, measured};
 
 const SERVICE: &str = "weft.demo.v1.Greeter";
-/// Calls under way, each on a connection of its own.
+/// Calls in flight, each on its own connection.
 const IN_FLIGHT: usize = 32;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Its instance is in this process.
+/// Measures both kinds of call against an instance in this process.
 pub(super) async fn all(cluster: &Cluster, time: Duration) -> Result<Vec<Figure>> {
     let address = serve().await?;
     weft(&[
@@ -41,8 +41,8 @@ pub(super) async fn all(cluster: &Cluster, time: Duration) -> Result<Vec<Figure>
     let grpc = measured(cluster, "call over gRPC", async || greeters(cluster).await, 1, time).await?;
     let path = format!("/v1/call/{SERVICE}/Greet");
     let bodies = [Bytes::from(json!({"name": "you"}).to_string())];
-    let what = (path.as_str(), "application/json", &bodies[..]);
-    let json = measured(cluster, "call with JSON", async || posts(cluster, IN_FLIGHT, what).await, 1, time).await?;
+    let template = (path.as_str(), "application/json", &bodies[..]);
+    let json = measured(cluster, "call with JSON", async || posts(cluster, IN_FLIGHT, template).await, 1, time).await?;
     Ok(vec![grpc, json])
 }
 
@@ -56,7 +56,7 @@ async fn serve() -> Result<String> {
     Ok(address)
 }
 
-struct Greets;
+struct Greets/*=>GreeterService*/;
 
 #[tonic::async_trait]
 impl Greeter for Greets {

@@ -14,10 +14,10 @@ use crate::figure::{Figure, micros};
 use crate::http1::Connection;
 
 const LOADS: usize = 100;
-/// What the paths of a page's style sheet, script and icon have, and no others.
+/// Only the URLs of the page's style sheet, script and icon contain this marker.
 const VERSION: &str = "?v=";
 
-/// The page with all that it needs, one after the other on a new connection.
+/// Loads the page and then each of its assets, on a new connection each time.
 pub(super) async fn first_page(cluster: &Cluster) -> Result<Figure> {
     let mut times = micros()?;
     let mut bytes = 0;
@@ -41,6 +41,6 @@ pub(super) async fn first_page(cluster: &Cluster) -> Result<Figure> {
 }
 
 async fn get(connection: &mut Connection, path: &str) -> Result<Bytes> {
-    let answer = connection.send(Request::get(path).header(HOST, "localhost").body(Full::default())?).await?;
-    Ok(answer.into_body().collect().await?.to_bytes())
+    let response = connection.send(Request::get(path).header(HOST, "localhost").body(Full::default())?).await?;
+    Ok(response.into_body().collect().await?.to_bytes())
 }

@@ -1,4 +1,4 @@
-//! What it costs to convert data from each format into each other, on one core, without a node.
+//! Measures conversion between every pair of formats, on one core and without a node.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -19,11 +19,11 @@ const FORMATS: [(&str, &str); 5] = [
     ("XML", "application/xml"),
     ("protobuf", "application/protobuf"),
 ];
-/// What the data is as protobuf: some 4 KiB of short texts, numbers and lists, as events have them.
+/// The protobuf type of the sample data: about 4 KiB of short strings, numbers and lists, like a typical event.
 const MESSAGE: &str = "weft.v1.ListMembersResponse";
 const MEMBERS: usize = 20;
 
-/// Microseconds for each KiB of what is converted; `time` for each pair.
+/// Measures microseconds per KiB of input, for `time` per pair of formats.
 pub(super) fn all(time: Duration) -> Result<Vec<Figure>> {
     let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).context("the API's descriptors")?;
     let message = pool.get_message_by_name(MESSAGE).context("its message")?;
@@ -60,12 +60,12 @@ fn members() -> Value {
     json!({"members": Value::from_iter((0..MEMBERS).map(member))})
 }
 
-/// Converts, or says why that cannot be measured.
+/// Converts the data, or fails with the reason that it was left unconverted.
 fn converted(data: &Bytes, of: &str, wanted: &str, message: &MessageDescriptor) -> Result<Bytes> {
     let converted = convert(data, of, &Accept::parse(wanted)?, Some(message));
     match converted.kept {
         None => Ok(converted.data),
-        Some(why) => bail!("{of} does not become {wanted}: {why}"),
+        Some(why) => bail!("cannot convert {of} to {wanted}: {why}"),
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_format_becomes_every_other() {
+    fn converts_between_all_format_pairs() {
         let figures = all(Duration::ZERO).expect("all pairs are converted");
         assert_eq!(figures.len(), FORMATS.len() * (FORMATS.len() - 1));
     }

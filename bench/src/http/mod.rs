@@ -1,4 +1,5 @@
-//! What HTTP costs beside gRPC, and beside other proxies: three nodes and all clients on one machine.
+//! Compares Weft's HTTP API with gRPC, and its HTTP proxying with other proxies. Three nodes and all clients share one
+//! machine.
 
 mod calls;
 mod console;
@@ -20,20 +21,20 @@ use crate::http1::{Connection, Posts};
 use crate::parts::Parts;
 use crate::time::Time;
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Rounds of the proxies: all ways run in each, and the median is printed.
+    /// Number of rounds for the proxy comparison. Each round measures every route. The median is printed.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Only the figures whose name begins so: console, publish, observe, call, upload, download, convert, proxy.
+    /// Run only the figures whose name starts with this prefix: console, publish, observe, call, upload, download,
+    /// convert, proxy.
     #[arg(long, default_value = "")]
     only: String,
 }
 
-/// Runs all figures: a line of JSON for each on stdout, then a table against the aims on stderr.
+/// Measures every figure. Prints JSON lines to stdout, and a comparison with the targets to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let outcome = all(&args, &mut parts).await;
@@ -59,10 +60,10 @@ async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
     Ok(())
 }
 
-/// Clients of HTTP/1.1, spread over the nodes, each with a connection of its own. `what`: the path, the media type and the bodies that
-/// they post.
-async fn posts(cluster: &Cluster, count: usize, what: (&str, &'static str, &[Bytes])) -> Result<Vec<Posts>> {
-    let (path, content_type, bodies) = what;
+/// Opens `count` HTTP/1.1 clients, spread over the nodes, each on its own connection. `template` is the path, media
+/// type and bodies to post.
+async fn posts(cluster: &Cluster, count: usize, template: (&str, &'static str, &[Bytes])) -> Result<Vec<Posts>> {
+    let (path, content_type, bodies) = template;
     let mut all = Vec::new();
     for node in cluster.addresses().iter().cycle().take(count) {
         let connection = Connection::open(node).await?;

@@ -19,15 +19,15 @@ use crate::http1::Connection;
 use crate::parts::waits_for;
 use crate::process::allow_all_descriptors;
 
-/// Over all nodes, each with a connection of its own.
+/// The total over all nodes. Each observer has its own connection.
 const OBSERVERS: usize = 1_000;
-/// Those that connect at once.
+/// How many observers connect concurrently.
 const OPENING_MAX: usize = 50;
-/// From one event to the next.
+/// The interval between events.
 const PACE: Duration = Duration::from_millis(1);
 const EVENT_BYTES: usize = 128;
 
-/// Every observer gets every event. How far it is behind counts from when an event was due, whenever that was published.
+/// Delivers every event to every observer. Lag counts from when an event was due, even if it was published late.
 pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     allow_all_descriptors()?;
     let topic = topic(client, "observed-over-http").await?;
@@ -38,7 +38,7 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration
     let streams: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).try_collect().await?;
     let events = Events::of(EVENT_BYTES);
     let producer = client.producer(&topic).open().await?;
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let began = Instant::now();
     let count = time.div_duration_f64(PACE) as u32;
     let mut observing = JoinSet::new();
@@ -61,7 +61,7 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration
         observed??.into_iter().for_each(|(micros, events)| behind.saturating_record_n(micros, events));
     }
     let mut figure = Figure::new("observe by SSE, 1,000 clients at 1,000/s");
-    stretch.end()?.of(u64::from(count) * OBSERVERS as u64, &mut figure);
+    meter.end()?.of(u64::from(count) * OBSERVERS as u64, &mut figure);
     figure.percentiles(&behind);
     figure.set("behind_ms_max", behind.max() as f64 / 1e3);
     Ok(figure)
@@ -73,7 +73,8 @@ async fn open(node: &str, path: &str) -> Result<(Incoming, Connection)> {
     Ok((connection.send(request.body(Full::default())?).await?.into_body(), connection))
 }
 
-/// Reads until `count` events are there. Of each part that has come: the microseconds since its first event was due, and its events.
+/// Reads `count` events. For each chunk, returns the microseconds since its first event was due, and its number of
+/// events.
 async fn read(mut stream: Incoming, began: Instant, count: u32) -> Result<Vec<(u64, u64)>> {
     let mut seen = 0;
     let mut before = b'\n';
@@ -83,13 +84,13 @@ async fn read(mut stream: Incoming, began: Instant, count: u32) -> Result<Vec<(u
         let behind = (began + PACE * seen).elapsed();
         let mut events = 0;
         for byte in part.data_ref().into_iter().flatten() {
-            // A line that begins so is the data of an event; an event has one.
+            // Each event has exactly one line that starts with `d`: its `data:` line.
             events += u32::from(before == b'\n' && *byte == b'd');
             before = *byte;
         }
         seen += events;
         parts.extend((events > 0).then(|| (behind.as_micros() as u64, events.into())));
     }
-    ensure!(seen == count, "{seen} events have come of {count}");
+    ensure!(seen == count, "received {seen} events, expected {count}");
     Ok(parts)
 }

@@ -1,4 +1,4 @@
-//! The same events published as CloudEvents over HTTP and as messages over gRPC, alone and a hundred at a time.
+//! Compares publishing CloudEvents over HTTP with publishing the same events over gRPC, singly and in batches of 100.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::events::{KEYS, topic};
 use crate::figure::Figure;
 use crate::race::{Asks, measured};
 
-/// Requests under way, each on a connection of its own.
+/// Requests in flight, each on its own connection.
 const IN_FLIGHT: usize = 32;
-/// Requests that are written before the race, and sent again and again.
+/// The number of distinct requests. They are built before the run and sent repeatedly.
 const REQUESTS: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,7 +25,7 @@ const SOURCE: &str = "/bench";
 const TYPE: &str = "bench.event";
 const JSON: &str = "application/json";
 
-/// gRPC and HTTP, side by side; HTTP says how its rate is to that of gRPC.
+/// Measures gRPC and then HTTP. The HTTP figure includes its rate as a percentage of gRPC's.
 pub(super) async fn all(cluster: &Cluster, client: &Client, time: Duration) -> Result<Vec<Figure>> {
     let topic = topic(client, "published-over-http").await?;
     let path = format!("/v1/topics/{topic}/events");
@@ -34,8 +34,8 @@ pub(super) async fn all(cluster: &Cluster, client: &Client, time: Duration) -> R
         let clients = async || publishers(cluster, &topic, count).await;
         let grpc = measured(cluster, &format!("publish over gRPC, {named}"), clients, count, time).await?;
         let bodies: Vec<Bytes> = (0..REQUESTS).map(|number| batch(number * count, count)).collect();
-        let what = (path.as_str(), "application/cloudevents-batch+json", &bodies[..]);
-        let clients = async || posts(cluster, IN_FLIGHT, what).await;
+        let template = (path.as_str(), "application/cloudevents-batch+json", &bodies[..]);
+        let clients = async || posts(cluster, IN_FLIGHT, template).await;
         let mut http = measured(cluster, &format!("publish over HTTP, {named}"), clients, count, time).await?;
         let rate = |figure: &Figure| figure.get("events_per_s").context("it has a rate");
         http.set("percent_of_grpc", 100.0 * rate(&http)? / rate(&grpc)?);
@@ -48,7 +48,7 @@ fn key(number: usize) -> String {
     format!("key-{}", number as u64 % KEYS)
 }
 
-/// What an order may look like: 128 bytes and a few.
+/// Returns a sample order of slightly over 128 bytes.
 fn data(number: usize) -> Value {
     let note = "leave it at the door, the bell does not work";
     json!({"order": number, "customer": key(number), "item": "espresso", "count": 2, "price": 4.5, "note": note})
@@ -64,8 +64,7 @@ fn batch(first: usize, count: usize) -> Bytes {
     Value::from_iter((first..first + count).map(event)).to_string().into()
 }
 
-/// A client of gRPC.
-struct Publishes {
+struct Publishes/*=>GrpcPublisher*/ {
     events: EventsClient<Channel>,
     requests: Vec<PublishRequest>,
 }

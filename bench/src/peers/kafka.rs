@@ -33,36 +33,36 @@ impl Kafka {
         Ok(kafka)
     }
 
-    /// Until Java has compiled the code, it takes several times as long.
+    /// Runs load until the JIT has compiled the hot code. Before that, Kafka is several times slower.
     async fn warm_up(&mut self, time_max: Duration) -> Result<()> {
         let mut events = 0;
         for second in 0..time_max.as_secs() {
-            // Small batches are more requests for the same bytes.
+            // Small batches exercise more requests for the same number of bytes.
             events += self.race(second % 4 == 3, 128, 16 << 10, Duration::from_secs(1)).await?;
             if events >= WARM_UP_EVENTS {
                 return Ok(());
             }
         }
         eprintln!(
-            "Kafka has warmed up with {events} events of {WARM_UP_EVENTS}: its figures are worse than they can be"
+            "Kafka warmed up with only {events} of {WARM_UP_EVENTS} events, so its results may be too low"
         );
         Ok(())
     }
 
-    /// The race of `spine::bulk`. `syncs`: each batch is flushed before its receipt.
+    /// Runs the workload of `spine::bulk`. With `syncs`, Kafka flushes each batch before acknowledging it.
     pub(super) async fn bulk(&mut self, syncs: bool, event_bytes: usize, time: Duration) -> Result<Figure> {
         quiet_disk().await?;
         waits_for("Kafka's receipts");
         self.race(syncs, event_bytes, BATCH_BYTES, time / 2).await?;
-        let stretch = Stretch::of(self.brokers.pids())?;
+        let meter = Stretch::of(self.brokers.pids())?;
         let events = self.race(syncs, event_bytes, BATCH_BYTES, time).await?;
         let mut figure = Figure::new(bulk::name(event_bytes, BATCH_BYTES));
-        stretch.end()?.of_servers(events, &mut figure);
+        meter.end()?.of_servers(events, &mut figure);
         Ok(figure)
     }
 
-    /// How many events were published.
-    async fn race(&mut self, syncs: bool, event_bytes: usize, batch_bytes: usize, time: Duration) -> Result<u64> {
+    /// Publishes for `time` and returns the number of events.
+    async fn race/*=>publish_for*/(&mut self, syncs: bool, event_bytes: usize, batch_bytes: usize, time: Duration) -> Result<u64> {
         let topic = format!("bulk-{syncs}-{event_bytes}-{batch_bytes}");
         self.load.send(&format!("{topic} {syncs} {event_bytes} {batch_bytes} {}", time.as_millis())).await?;
         let (_, count) = self.load.read_until("published ").await?;

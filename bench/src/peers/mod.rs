@@ -26,12 +26,12 @@ use crate::time::Time;
 
 /// A round may take this many times its measured time, because it also warms up and waits for the disk.
 const ROUND_FACTOR: u32 = 4;
-/// Of the bulk races.
+/// The batch size of the bulk workloads.
 const BATCH_BYTES: usize = 128 << 10;
-/// How long Kafka may take to start, beside its warming up.
+/// How long Kafka may take to start, excluding warm-up.
 const START_MAX: Duration = Duration::from_secs(120);
 
-/// What all are measured at.
+/// A workload on which the systems are compared.
 #[derive(Clone, Copy)]
 enum Row {
     Idle,
@@ -41,7 +41,7 @@ enum Row {
     Bulk { event_bytes: usize },
 }
 
-/// Those that leave the disk busy come last.
+/// Workloads that leave the disk busy come last.
 const ROWS: [Row; 9] = [
     Row::Idle,
     Row::OneAtATime,
@@ -55,7 +55,7 @@ const ROWS: [Row; 9] = [
 ];
 
 impl Row {
-    /// As `bench spine` has it.
+    /// Returns the name that `bench spine` uses for the same workload.
     fn name(self) -> String {
         match self {
             Row::Idle => idle::NAME.to_owned(),
@@ -67,7 +67,7 @@ impl Row {
     }
 }
 
-/// The tables: a heading and a measure for each column. The first measure tells which figures are rows.
+/// Each table's columns, as (heading, measure). A table lists the figures that have its first measure.
 const TABLES: [&[(&str, &str)]; 3] = [
     &[("% of a core", "cpu_percent"), ("wake-ups per second", "wake_ups_per_s"), ("MiB", "resident_mib_max")],
     &[
@@ -85,7 +85,6 @@ const TABLES: [&[(&str, &str)]; 3] = [
     ],
 ];
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -93,15 +92,16 @@ pub(crate) struct Args {
     /// Rounds for each row. Every round measures Weft and each peer in turn.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Only the rows whose name begins so: idle, "one at", end, single, bulk; of calls: unary, "one call", 2,000, 64.
+    /// Run only the rows whose name starts with this prefix. Events: idle, "one at", end, single, bulk. Calls: unary,
+    /// "one call", 2,000, 64.
     #[arg(long, default_value = "")]
     only: String,
-    /// The folder with Kafka's jars. All other peers are looked for in PATH.
+    /// The directory with Kafka's jars. All other peers must be in PATH.
     #[arg(long, default_value = "target/kafka")]
     kafka: PathBuf,
 }
 
-/// Runs all rows: a line of JSON for each figure on stdout, then tables on stderr.
+/// Measures every row. Prints JSON lines to stdout and tables to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let outcome = all(&args, &mut parts).await;

@@ -1,4 +1,5 @@
-//! NATS JetStream: three servers, a stream with three replicas in files for each figure, and clients at its leader.
+//! Runs NATS JetStream on three servers. Each figure uses a new file-backed stream with three replicas, and clients
+//! connect to its leader.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -24,18 +25,18 @@ use crate::spine::latency::{self, Schedule};
 use crate::spine::quiet_disk;
 
 const PROGRAM: &str = "nats-server";
-/// How long an answer of its API is waited for. Before the servers have elected a leader, none comes.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The timeout for creating a stream. The API does not respond until the servers have elected a leader.
+const ANSWER_MAX/*=>API_TIMEOUT*/: Duration = Duration::from_secs(2);
 
-/// Its version, and whether that can sync before each receipt.
+/// Returns the installed version, and whether it can sync before each acknowledgement.
 ///
 /// # Errors
-/// How to get it.
+/// If NATS is missing, explains how to install it.
 pub(super) fn find() -> Result<(String, bool)> {
     installed(PROGRAM, "install the package `nats-server`")?;
-    let said = Command::new(PROGRAM).arg("--version").output().context("ask for its version")?.stdout;
-    let said = String::from_utf8_lossy(&said);
-    let version = said.trim().rsplit(['v', ' ']).next().unwrap_or_default();
+    let output = Command::new(PROGRAM).arg("--version").output().context("run nats-server --version")?.stdout;
+    let output = String::from_utf8_lossy(&output);
+    let version = output.trim().rsplit(['v', ' ']).next().unwrap_or_default();
     Ok((version.to_owned(), can_sync(version)))
 }
 
@@ -43,45 +44,45 @@ fn can_sync(version: &str) -> bool {
     version.split('.').map_while(|number| number.parse::<u32>().ok()).ge([2, 10])
 }
 
-/// The servers; dropped, all are killed.
+/// The NATS servers, which are killed on drop.
 pub(super) struct Nats {
     servers: Vec<Process>,
-    /// Where clients connect. The servers are named by their places here.
-    doors: Vec<String>,
-    _folder: TempDir,
+    /// The client addresses. The server at index `i` is named `n{i}`.
+    doors/*=>addresses*/: Vec<String>,
+    _folder/*=>_directory*/: TempDir,
 }
 
 impl Nats {
-    /// `syncs`: each write is synced before its receipt.
+    /// With `syncs`, the servers sync each write before acknowledging it.
     pub(super) fn start(syncs: bool) -> Result<Nats> {
-        let folder = TempDir::with_prefix("weft-bench-nats-").context("make a folder for the servers")?;
-        let mut doors: Vec<String> = free_ports(6)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let peers = doors.split_off(3);
+        let directory = TempDir::with_prefix("weft-bench-nats-").context("create a directory for the servers")?;
+        let mut addresses: Vec<String> = free_ports(6)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let peers = addresses.split_off(3);
         let routes: Vec<String> = peers.iter().map(|peer| format!("nats://{peer}")).collect();
         let mut servers = Vec::new();
-        for (place, (door, peer)) in doors.iter().zip(&peers).enumerate() {
+        for (index, (address, peer)) in addresses.iter().zip(&peers).enumerate() {
             let mut config = json!({
-                "server_name": format!("n{place}"),
-                "listen": door,
-                "jetstream": {"store_dir": folder.path().join(place.to_string())},
+                "server_name": format!("n{index}"),
+                "listen": address,
+                "jetstream": {"store_dir": directory.path().join(index.to_string())},
                 "cluster": {"name": "bench", "listen": peer, "routes": routes},
             });
             if syncs {
                 config["jetstream"]["sync_interval"] = json!("always");
             }
-            let file = folder.path().join(format!("{place}.conf"));
+            let file = directory.path().join(format!("{index}.conf"));
             fs::write(&file, format!("{config:#}"))?;
-            let log = File::create(folder.path().join(format!("{place}.log")))?;
+            let log = File::create(directory.path().join(format!("{index}.log")))?;
             servers.push(Process::start(Command::new(PROGRAM).arg("--config").arg(file).stderr(log))?);
         }
-        Ok(Nats { servers, doors, _folder: folder })
+        Ok(Nats { servers, doors: addresses, _folder: directory })
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
         self.servers.iter().flat_map(Process::tree).collect()
     }
 
-    /// Makes a stream that takes the subject of its own name; returns where its leader is.
+    /// Creates a stream for the subject `name`, and returns its leader's address.
     pub(super) async fn stream(&self, name: &str) -> Result<&str> {
         waits_for("a stream with a leader");
         let config = json!({"name": name, "subjects": [name], "num_replicas": 3, "storage": "file"});
@@ -100,11 +101,12 @@ impl Nats {
     }
 
     fn leader(&self, info: &Value) -> Option<&str> {
-        let place: usize = info["cluster"]["leader"].as_str()?.strip_prefix('n')?.parse().ok()?;
-        self.doors.get(place).map(String::as_str)
+        let index: usize = info["cluster"]["leader"].as_str()?.strip_prefix('n')?.parse().ok()?;
+        self.doors.get(index).map(String::as_str)
     }
 
-    /// So many connections share `in_flight` publishes, each with a receipt of its own. A fifth of the time before is not counted.
+    /// Keeps `in_flight` individually acknowledged publishes in flight over all connections. Warms up first for a fifth
+    /// of `time`.
     pub(super) async fn single(
         &self,
         event_bytes: usize,
@@ -115,8 +117,8 @@ impl Nats {
         let leader = self.stream(&stream).await?;
         quiet_disk().await?;
         waits_for("receipts of NATS");
-        let race = async |round: &str, time| {
-            let inboxes: Vec<String> = (0..connections).map(|place| format!("{stream}-{round}-{place}")).collect();
+        let run = async |round: &str, time| {
+            let inboxes: Vec<String> = (0..connections).map(|index| format!("{stream}-{round}-{index}")).collect();
             let all = try_join_all(inboxes.iter().map(|inbox| Connection::open(leader, inbox))).await?;
             let mut tasks = JoinSet::new();
             for (connection, inbox) in all.into_iter().zip(&inboxes) {
@@ -125,23 +127,23 @@ impl Nats {
             }
             gather(tasks).await
         };
-        race("before", time / 5).await?;
-        let stretch = Stretch::of(self.pids())?;
-        let micros = race("counted", time).await?;
+        run("before", time / 5).await?;
+        let meter = Stretch::of(self.pids())?;
+        let micros = run("counted", time).await?;
         let mut figure = Figure::new(&stream);
-        stretch.end()?.of(micros.len(), &mut figure);
+        meter.end()?.of(micros.len(), &mut figure);
         figure.percentiles(&micros);
         Ok(figure)
     }
 
-    /// As `latency::end_to_end`, to a consumer that is pushed to and acks nothing.
+    /// Runs the workload of `latency::end_to_end`, with a push consumer that does not ack.
     pub(super) async fn end_to_end(&self, time: Duration) -> Result<Figure> {
         let stream = unique_name("end-to-end");
         let inbox = unique_name("observer");
         let leader = self.stream(&stream).await?;
         quiet_disk().await?;
         waits_for("events of NATS to be observed");
-        // It gets the receipts, too: the publisher then has nothing to read.
+        // The observer also receives the publish acknowledgements, so the publisher never has to read.
         let mut observer = Connection::open(leader, &inbox).await?;
         let consumer = json!({"stream_name": stream, "config": {"deliver_subject": inbox, "ack_policy": "none"}});
         observer.request(&format!("$JS.API.CONSUMER.CREATE.{stream}"), &consumer).await?;
@@ -149,13 +151,13 @@ impl Nats {
         publisher.set_nodelay(true)?;
         publisher.write_all(HELLO.as_bytes())?;
         let schedule = Schedule::new(time);
-        let stretch = Stretch::of(self.pids())?;
+        let meter = Stretch::of(self.pids())?;
         let subject = stream.clone();
         let sender = std::thread::spawn(move || {
             let event = |number| {
                 publish(&subject, &inbox, format!("{number:0width$}", width = latency::EVENT_BYTES).as_bytes())
             };
-            // The connection stays open until all is observed.
+            // Return the connection, to keep it open until every event has been observed.
             schedule.each(|number| Ok(publisher.write_all(&event(number))?)).map(|()| publisher)
         });
         let mut histogram = micros()?;
@@ -170,14 +172,15 @@ impl Nats {
             }
         }
         let mut figure = Figure::new(latency::END_TO_END);
-        stretch.end()?.of(observed, &mut figure);
+        meter.end()?.of(observed, &mut figure);
         figure.percentiles(&histogram);
         sender.join().map_err(|_| anyhow::anyhow!("the sending thread panicked"))??;
         Ok(figure)
     }
 }
 
-/// Publishes an event again for each receipt, in one write for all that came together; microseconds until each receipt.
+/// Publishes one event per acknowledgement, coalescing those that arrive together into one write. Returns the latencies
+/// in microseconds.
 async fn keep_in_flight(
     mut connection: Connection,
     event: Vec<u8>,
@@ -186,7 +189,7 @@ async fn keep_in_flight(
 ) -> Result<Histogram<u64>> {
     let events = event.repeat(in_flight);
     let end = Instant::now() + time;
-    // A stream answers the publishes of a connection in their order.
+    // A stream acknowledges a connection's publishes in order.
     let mut histogram = micros()?;
     let mut sent = VecDeque::new();
     loop {
@@ -200,7 +203,7 @@ async fn keep_in_flight(
         let mut next = Some(connection.next().await?);
         while let Some(message) = next {
             message.receipt()?;
-            let sent = sent.pop_front().context("a receipt too many")?;
+            let sent = sent.pop_front().context("received more acknowledgements than publishes")?;
             histogram.saturating_record(sent.elapsed().as_micros() as u64);
             next = connection.buffered()?;
         }
@@ -212,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn syncs_came_with_version_2_10() {
+    fn sync_requires_version_2_10() {
         assert_eq!(["2.9.10", "2.10.0", "2.15.1-RC.1", "3.0.0", ""].map(can_sync), [false, true, true, true, false]);
     }
 }

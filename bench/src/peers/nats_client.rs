@@ -1,4 +1,5 @@
-//! As much of the text protocol of NATS as it takes to publish and to read one subject. Source: its manual, "Client Protocol".
+//! A minimal client for the NATS text protocol that can publish and read one subject. See "Client Protocol" in the NATS
+//! manual.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes, BytesMut};
@@ -6,30 +7,30 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What a client says first.
+/// The first line that a client sends.
 pub(super) const HELLO: &str = "CONNECT {\"verbose\":false}\r\n";
 
-/// A publish as it is sent. `inbox`: where its answer goes.
+/// Encodes a publish whose reply goes to `inbox`.
 pub(super) fn publish(subject: &str, inbox: &str, data: &[u8]) -> Vec<u8> {
     [format!("PUB {subject} {inbox} {}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat()
 }
 
-/// What came to an inbox.
+/// A message received on an inbox.
 pub(super) struct Message {
     pub(super) subject: Bytes,
     pub(super) data: Bytes,
 }
 
 impl Message {
-    /// Whether it says that an event is stored.
+    /// Fails unless this message acknowledges a stored event.
     pub(super) fn receipt(&self) -> Result<()> {
-        // A refusal names the stream, too, but behind its error.
-        ensure!(self.data.starts_with(b"{\"stream\""), "NATS refuses: {}", String::from_utf8_lossy(&self.data));
+        // An error response also names the stream, but only after its `error` field.
+        ensure!(self.data.starts_with(b"{\"stream\""), "NATS rejected the publish: {}", String::from_utf8_lossy(&self.data));
         Ok(())
     }
 }
 
-/// A connection that is subscribed to its inbox. It answers no pings: a server bears with that for minutes.
+/// A connection that is subscribed to its inbox. It ignores pings, which a server tolerates for minutes.
 pub(super) struct Connection {
     io: TcpStream,
     inbox: String,
@@ -49,12 +50,12 @@ impl Connection {
         self.io.write_all(bytes).await.context("write to NATS")
     }
 
-    /// Asks the API of JetStream, while nothing else comes to the inbox.
+    /// Calls the JetStream API. No other message may arrive on the inbox meanwhile.
     pub(super) async fn request(&mut self, subject: &str, body: &Value) -> Result<Value> {
         self.send(&publish(subject, &self.inbox, body.to_string().as_bytes())).await?;
-        let answer: Value = serde_json::from_slice(&self.next().await?.data).context("an answer in JSON")?;
-        ensure!(answer["error"].is_null(), "{subject}: {}", answer["error"]);
-        Ok(answer)
+        let response: Value = serde_json::from_slice(&self.next().await?.data).context("parse the response")?;
+        ensure!(response["error"].is_null(), "{subject}: {}", response["error"]);
+        Ok(response)
     }
 
     /// Waits for the next message.
@@ -68,19 +69,20 @@ impl Connection {
         }
     }
 
-    /// The next one, if it has been read already.
+    /// Returns the next message if it is already buffered.
     pub(super) fn buffered(&mut self) -> Result<Option<Message>> {
         take(&mut self.buffer)
     }
 }
 
-/// Takes the first whole message, and other lines before it: `MSG subject subscription [reply] bytes`, then the data on a line.
+/// Takes the first complete message, skipping other lines before it. A message is `MSG subject subscription [reply]
+/// bytes`, followed by a line of data.
 fn take(buffer: &mut BytesMut) -> Result<Option<Message>> {
     while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
         let line = str::from_utf8(&buffer[..end]).context("a line of text")?.trim_end();
         let Some(head) = line.strip_prefix("MSG ") else {
             if line.starts_with("-ERR") {
-                bail!("NATS says {line}");
+                bail!("NATS returned {line}");
             }
             buffer.advance(end + 1);
             continue;
@@ -102,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_taken_whole_and_refusals_are_no_receipts() {
+    fn parses_complete_messages_and_detects_errors() {
         let mut buffer =
             BytesMut::from("INFO {}\r\nPING\r\nMSG in 1 reply 14\r\n{\"stream\":\"s\"}\r\nMSG in 1 9\r\n{\"err");
         let stored = take(&mut buffer).expect("it is well formed").expect("it is whole");

@@ -1,4 +1,4 @@
-//! The bulk race: one batching producer, as fast as it goes.
+//! Bulk throughput: one batching producer at full speed.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,15 @@ use crate::events::{Events, size, topic, unique_name};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 
-/// One event of so many is timed from its push to its receipt.
+/// One in this many events is timed from send to receipt.
 const TIMED_EVERY: u64 = 1_024;
 
 pub(crate) fn name(event_bytes: usize, batch_bytes: usize) -> String {
     format!("bulk {}, {}", size(event_bytes), size(batch_bytes))
 }
 
-/// Events of `event_bytes` in batches of `batch_bytes`, over all partitions. The first fifth of the time warms up and
-/// is not counted.
+/// Publishes events of `event_bytes` in batches of `batch_bytes` to all partitions. Warms up first for a fifth of
+/// `time`.
 pub(crate) async fn bulk(
     cluster: &Cluster,
     client: &Client,
@@ -39,10 +39,10 @@ pub(crate) async fn bulk(
     let before = load.producer.flush().await?.events;
     load.micros.reset();
     let mut figure = Figure::new(name);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     load.run(time).await?;
     let published = load.producer.close().await.context("every event has its receipt")?;
-    stretch.end()?.of(published.events - before, &mut figure);
+    meter.end()?.of(published.events - before, &mut figure);
     figure.percentiles(&load.micros);
     Ok(figure)
 }

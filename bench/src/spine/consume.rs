@@ -16,12 +16,11 @@ pub(super) const ACKED: &str = "consume, ack per event";
 const TOPIC: &str = "consume";
 /// Events stored before reading begins.
 const STORED: u64 = 2_000_000;
-/// Their bytes.
 const EVENT_BYTES: usize = 128;
 /// Deliveries in flight to the consumer of a group.
 const GROUP_CREDIT: u64 = 10_000;
 
-/// Stores what is read afterwards.
+/// Stores the events that the consume benchmarks read.
 pub(super) async fn store(client: &Client) -> Result<Vec<Figure>> {
     waits_for("events to be stored");
     let events = Events::of(EVENT_BYTES);
@@ -33,30 +32,30 @@ pub(super) async fn store(client: &Client) -> Result<Vec<Figure>> {
     Ok(Vec::new())
 }
 
-/// One observer reads all, from the disk on.
+/// Reads the whole topic from the earliest offset with one observer.
 pub(super) async fn bulk(cluster: &Cluster, client: &Client) -> Result<Figure> {
     waits_for("events to be observed");
     let subscriber = client.subscriber(TOPIC).start(StartAt::Earliest).credit(16 << 20).until_end();
     let mut figure = Figure::new(BULK);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let mut observer = subscriber.observe().await?;
     let mut count = 0;
     while let Some(observed) = observer.next().await? {
-        // What a reader does at least: to decode.
+        // Decode each event, as any real reader would.
         anyhow::ensure!(observed.event()?.data.len() == EVENT_BYTES, "an event came back with another size");
         count += 1;
     }
     anyhow::ensure!(count == STORED, "{count} of {STORED} events were read");
-    stretch.end()?.of(count, &mut figure);
+    meter.end()?.of(count, &mut figure);
     Ok(figure)
 }
 
-/// One consumer of a group acks each event and waits for the acks to be committed at the end.
+/// Acks each event from one group consumer, then waits for the acks to commit.
 pub(super) async fn acked(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     waits_for("events to be delivered and acked");
     let mut consumer = client.subscriber(TOPIC).credit(GROUP_CREDIT).group("bench").await.context("join")?;
     let mut figure = Figure::new(ACKED);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let end = Instant::now() + time;
     let mut count = 0;
     while Instant::now() < end && count < STORED {
@@ -64,6 +63,6 @@ pub(super) async fn acked(cluster: &Cluster, client: &Client, time: Duration) ->
         count += 1;
     }
     consumer.flush_acks().await?;
-    stretch.end()?.of(count, &mut figure);
+    meter.end()?.of(count, &mut figure);
     Ok(figure)
 }

@@ -1,4 +1,4 @@
-//! What three nodes cost that do nothing.
+//! Measures the cost of three idle nodes.
 
 use std::time::Duration;
 
@@ -11,19 +11,20 @@ use crate::process::{Threads, resident_bytes};
 
 pub(crate) const NAME: &str = "idle, per node";
 
-/// Time for the founding to settle; its checkpoint comes after `storage.checkpoint_interval`, 15 s.
+/// How long a new cluster takes to go idle. Its first checkpoint comes after `storage.checkpoint_interval` (15 s).
 const SETTLE: Duration = Duration::from_secs(20);
-/// Less time would miss what is done every few seconds.
+/// A shorter measurement would miss work that runs every few seconds.
 const TIME_MIN: Duration = Duration::from_secs(10);
 
-/// CPU share of a core, wake-ups and resident memory, per node, of three nodes with 64 shards.
+/// Measures CPU share, wake-ups and resident memory per node, for three nodes with 64 shards.
 pub(crate) async fn idle(cluster: &Cluster, time: Duration) -> Result<Figure> {
     waits_for("the nodes to settle");
     tokio::time::sleep(SETTLE).await;
     at_rest(&cluster.pids(), time).await
 }
 
-/// The same of any servers, from now on. A wake-up is a context switch of one of their threads.
+/// Measures arbitrary idle servers, without waiting for them to settle. A wake-up is a context switch of any of their
+/// threads.
 pub(crate) async fn at_rest(pids: &[u32], time: Duration) -> Result<Figure> {
     let before = Threads::of(pids)?;
     let time = time.max(TIME_MIN);

@@ -1,4 +1,4 @@
-//! kill -9 of an owner: how long until the next committed publish on its partition.
+//! Measures failover: the time from `kill -9` of a partition's owner to the next committed publish on that partition.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ use crate::parts::waits_for;
 
 pub(super) const NAME: &str = "kill";
 
-/// How long a kill takes at most, with all that belongs to it, when all is well.
+/// The time budget for one kill, including the restart, in a healthy cluster.
 pub(super) const EACH_MAX: Duration = Duration::from_secs(10);
 
 /// How long a restarted node may take to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
-/// Kills the owner of each partition in turn; a client of the other nodes goes on publishing there.
+/// Kills the owner of each partition in turn, while a client of the other nodes publishes to that partition.
 pub(super) async fn kills(cluster: &mut Cluster, count: u32) -> Result<Figure> {
     let topic = topic(&Client::connect(cluster.addresses()).await?, "kills").await?;
     kills_at(cluster, &topic, PARTITIONS, count).await
 }
 
-/// The same with a topic that is there.
+/// Like [`kills`], but uses an existing topic.
 pub(crate) async fn kills_at(cluster: &mut Cluster, topic: &str, partitions: u32, count: u32) -> Result<Figure> {
     let servers = cluster.addresses();
     let events = Events::of(128);
@@ -66,11 +66,11 @@ async fn publish(client: &Client, topic: &str, events: &Events, number: u64) -> 
     Ok(())
 }
 
-/// The place in the cluster of the node that owns a partition.
+/// Returns the index of the node that owns a partition.
 async fn owner(cluster: &Cluster, topic: &str, partition: u32) -> Result<usize> {
     let client = Client::connect(cluster.addresses()).await?;
     let described = client.topics().describe(topic).await?;
-    let place = described.partitions.iter().find(|place| place.partition == partition).context("the partition")?;
-    let place = cluster.names().iter().position(|name| *name == place.owner);
-    place.with_context(|| format!("partition {partition} has no owner"))
+    let placement = described.partitions.iter().find(|it| it.partition == partition).context("the partition")?;
+    let index = cluster.names().iter().position(|name| *name == placement.owner);
+    index.with_context(|| format!("partition {partition} has no owner"))
 }

@@ -17,14 +17,13 @@ pub(super) const UNARY: &str = "one at a time, unary";
 pub(crate) const STREAM: &str = "one at a time, stream";
 pub(crate) const END_TO_END: &str = "end to end at 5,000/s";
 
-/// Bytes of an event.
 pub(crate) const EVENT_BYTES: usize = 128;
-/// Events a second in the open loop.
+/// The publish rate of the open-loop benchmark.
 const OPEN_LOOP_PER_S: u32 = 5_000;
-/// Events of the open loop before those that count.
+/// The number of initial open-loop events that are not measured.
 const WARM_UP: u64 = OPEN_LOOP_PER_S as u64 / 2;
 
-/// Unary publishes, the next one after the receipt of the one before.
+/// Measures unary publishes, one at a time.
 pub(super) async fn unary(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     let topic = topic(client, "one-unary").await?;
     let events = Events::of(EVENT_BYTES);
@@ -37,7 +36,7 @@ pub(super) async fn unary(cluster: &Cluster, client: &Client, time: Duration) ->
     .await
 }
 
-/// The same over a producer's stream.
+/// Measures publishes on a producer stream, one at a time.
 pub(crate) async fn stream(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     let topic = topic(client, &unique_name("one-stream")).await?;
     let events = Events::of(EVENT_BYTES);
@@ -59,20 +58,20 @@ async fn one_by_one(
     waits_for("a receipt");
     let mut histogram = micros()?;
     let mut figure = Figure::new(name);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let until = Instant::now() + time;
     while Instant::now() < until {
         let sent = Instant::now();
         publish(histogram.len()).await?;
         histogram.saturating_record(sent.elapsed().as_micros() as u64);
     }
-    stretch.end()?.of(histogram.len(), &mut figure);
+    meter.end()?.of(histogram.len(), &mut figure);
     figure.percentiles(&histogram);
     figure.set("floor_ms", floor::commit_floor().await?.as_secs_f64() * 1e3);
     Ok(figure)
 }
 
-/// From the instant at which an event was due, whatever the answers do, to an observer that has it.
+/// Measures the time from when an event was due until an observer receives it. Sending does not wait for receipts.
 pub(crate) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     quiet_disk().await?;
     waits_for("events to be observed");
@@ -80,17 +79,17 @@ pub(crate) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duratio
     let mut observer = client.subscriber(&topic).start(StartAt::Earliest).observe().await?;
     let producer = client.producer(&topic).open().await?;
     let schedule = Schedule::new(time);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let handle = Handle::current();
-    // A thread of its own: the runtime's timers are as coarse as what is measured.
+    // Send from a dedicated thread, because Tokio's timer resolution is as coarse as the latency being measured.
     let sender = std::thread::spawn(move || send(schedule, &producer, &handle));
     let mut histogram = micros()?;
     for _ in 0..schedule.count {
-        let observed = observer.next().await?.context("the observer goes on")?;
+        let observed = observer.next().await?.context("the observer's stream ended")?;
         schedule.arrived(observed.event()?.id.parse().context("the number of an event")?, &mut histogram);
     }
     let mut figure = Figure::new(END_TO_END);
-    stretch.end()?.of(schedule.count, &mut figure);
+    meter.end()?.of(schedule.count, &mut figure);
     figure.percentiles(&histogram);
     sender.join().map_err(|_| anyhow::anyhow!("the sending thread panicked"))??;
     Ok(figure)
@@ -111,17 +110,17 @@ fn send(schedule: Schedule, producer: &Producer, runtime: &Handle) -> Result<()>
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule {
     started: Instant,
-    /// Events, with those that warm up.
+    /// The number of events, including the warm-up.
     pub(crate) count: u64,
 }
 
 impl Schedule {
-    /// One that begins now, and whose events count for so long.
+    /// Returns a schedule that starts now and has `time` worth of measured events.
     pub(crate) fn new(time: Duration) -> Schedule {
         Schedule { started: Instant::now(), count: u64::from(OPEN_LOOP_PER_S) * time.as_secs() + WARM_UP }
     }
 
-    /// Has each event sent when it is due, by its number. The thread sleeps between them.
+    /// Calls `send` with each event's number when it is due. Blocks the thread in between.
     pub(crate) fn each(&self, mut send: impl FnMut(u64) -> Result<()>) -> Result<()> {
         (0..self.count).try_for_each(|number| {
             std::thread::sleep(self.due(number).saturating_duration_since(Instant::now()));
@@ -129,7 +128,7 @@ impl Schedule {
         })
     }
 
-    /// Notes how long ago an event was due, if it counts.
+    /// Records the time since an event was due, unless it belongs to the warm-up.
     pub(crate) fn arrived(&self, number: u64, micros: &mut Histogram<u64>) {
         if number >= WARM_UP {
             micros.saturating_record(self.due(number).elapsed().as_micros() as u64);

@@ -1,4 +1,5 @@
-//! The spine's figures: R=3, fsync before every receipt, nodes and client on one machine.
+//! The core event benchmarks, with three replicas and an fsync before every receipt. Nodes and client share one
+//! machine.
 
 pub(crate) mod bulk;
 mod consume;
@@ -19,28 +20,28 @@ use crate::time::Time;
 /// Sizes of events, in bytes.
 const EVENT_BYTES: [usize; 3] = [128, 1 << 10, 16 << 10];
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Kills. Default: 20, with --quick 6.
+    /// Number of owner kills. Default: 20, or 6 with --quick.
     #[arg(long)]
     kills: Option<u32>,
-    /// Only the figures whose name begins so: idle, one, end, single, bulk, consume, kill; or a whole name as the
-    /// table has it, for example "bulk 128 B".
+    /// Run only the figures whose name starts with this prefix: idle, one, end, single, bulk, consume, kill, or a
+    /// longer prefix such as "bulk 128 B".
     #[arg(long, default_value = "")]
     only: String,
 }
 
-/// Runs all figures: a line of JSON for each on stdout, then a table against the aims on stderr.
+/// Measures every figure. Prints JSON lines to stdout, and a comparison with the targets to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut cluster = settled_cluster(3, &[]).await?;
     let mut parts = Parts::new(&args.only);
     let time = args.time.each(5, 2);
     parts.run("idle", time, || idle::idle(&cluster, time)).await;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
-    // Latencies come first: after the races the disk of a virtual machine is slow for a while, even when all is written.
+    // Measure latency first. After the throughput runs, a virtual machine's disk stays slow for a while, even once
+    // everything is flushed.
     parts.run(latency::UNARY, time, || latency::unary(&cluster, &client, time)).await;
     parts.run(latency::STREAM, time, || latency::stream(&cluster, &client, time)).await;
     parts.run(latency::END_TO_END, time, || latency::end_to_end(&cluster, &client, time)).await;
@@ -66,8 +67,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     parts.end(aims::print)
 }
 
-/// Has all written that waits in the page cache, so that a figure does not pay for the one before it.
+/// Flushes the page cache, so that a figure does not pay for the previous one's writes.
 pub(crate) async fn quiet_disk() -> Result<()> {
-    waits_for("the disk to write what it has");
+    waits_for("the page cache to be flushed");
     tokio::task::spawn_blocking(rustix::fs::sync).await.context("sync")
 }

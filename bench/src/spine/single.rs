@@ -1,4 +1,4 @@
-//! The race of single publishes: many in flight, each with a receipt of its own.
+//! Throughput of single publishes: many are in flight, and each has its own receipt.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,9 +52,9 @@ pub(crate) async fn single(cluster: &Cluster, event_bytes: usize, publishers: us
         running.spawn(publish(producer, events.clone(), publisher * 101, in_flight, begin, begin + time));
     }
     tokio::time::sleep_until(begin.into()).await;
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     tokio::time::sleep_until((begin + time).into()).await;
-    let cost = stretch.end()?;
+    let cost = meter.end()?;
     let all = gather(running).await?;
     let mut figure = Figure::new(name(event_bytes, publishers));
     cost.of(all.len(), &mut figure);
@@ -62,7 +62,7 @@ pub(crate) async fn single(cluster: &Cluster, event_bytes: usize, publishers: us
     Ok(figure)
 }
 
-/// Keeps `in_flight` publishes going until `end`; times those that end between `begin` and `end`.
+/// Keeps `in_flight` publishes in flight until `end`. Times those that complete between `begin` and `end`.
 async fn publish(
     producer: Producer,
     events: Arc<Events>,
@@ -82,16 +82,16 @@ async fn publish(
             number += 1;
         }
         let mut next = pending.next().await;
-        while let Some(answered) = next {
-            let (sent, at) = answered?;
+        while let Some(result) = next {
+            let (sent, at) = result?;
             if (begin..end).contains(&at) {
                 histogram.saturating_record((at - sent).as_micros() as u64);
             }
             next = pending.next().now_or_never().flatten();
         }
     }
-    while let Some(answered) = pending.next().await {
-        answered?;
+    while let Some(result) = pending.next().await {
+        result?;
     }
     producer.close().await?;
     Ok(histogram)

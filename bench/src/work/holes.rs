@@ -1,4 +1,4 @@
-//! A group with many events that nobody acks, between others that are acked.
+//! Measures a group with many holes: unacked events between acked ones.
 
 use anyhow::{Context, Result};
 use weft_e2e::cluster::Cluster;
@@ -13,17 +13,19 @@ use crate::process::resident_bytes;
 pub(super) const HOLES: &str = "consumer, 1,000,000 holes in 40 partitions";
 
 const COUNT: u64 = 1_000_000;
-/// Each has 25,000 holes, more or less. Past `aside_events_max` a partition gives out nothing until some are acked.
+/// Gives each partition about 25,000 holes. Above `aside_events_max`, a partition stops delivering until some are
+/// acked.
 const PARTITIONS: u32 = 40;
-/// Nothing is delivered again while the figure is taken.
+/// Long enough that nothing is redelivered during the measurement.
 const ACK_DEADLINE_MS: u32 = 600_000;
 
-/// What acks cost behind the holes, to be compared with a consumer without any, and the memory of the largest node.
+/// Measures the largest node's memory with the holes, and the cost of acking later events. Compare the latter with the
+/// plain consumer figure.
 pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> {
     let topic = "holes";
     client.topics().create(topic, PARTITIONS).await.context("make the topic")?;
     fill(client, topic, 2 * COUNT).await?;
-    // In order, the next event of a key would wait for the ack of the one before it.
+    // With ordering, the next event for a key would wait for the previous one's ack.
     let settings = GroupSettings {
         ack_deadline_ms: Some(ACK_DEADLINE_MS),
         order: Some(GroupOrder::None.into()),
@@ -36,7 +38,7 @@ pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> 
     for _ in 0..2 * COUNT {
         let delivery = consumer.next().await?;
         if delivery.offset % 2 == 0 {
-            // Let go without an ack, it makes room for others.
+            // Dropping the delivery without an ack frees its credit.
             holes += 1;
         } else {
             delivery.handle.ack();
@@ -50,11 +52,11 @@ pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> 
 
     fill(client, topic, STORED).await?;
     waits_for("the events behind the holes");
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     for _ in 0..STORED {
         consumer.next().await?.handle.ack();
     }
     consumer.flush_acks().await?;
-    stretch.end()?.of(STORED, &mut figure);
+    meter.end()?.of(STORED, &mut figure);
     Ok(figure)
 }

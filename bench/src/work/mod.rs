@@ -1,4 +1,5 @@
-//! What it costs to have events do work, beside reading them: three nodes and all clients on one machine.
+//! Benchmarks of event processing: consumers, handlers, requests, delays and observers. Three nodes and all clients
+//! share one machine.
 
 mod holes;
 mod observers;
@@ -14,17 +15,17 @@ use crate::events::settled_cluster;
 use crate::parts::Parts;
 use crate::time::Time;
 
-/// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Only the figures whose name begins so: consumer, handler, retries, request, handled, delayed, observers.
+    /// Run only the figures whose name starts with this prefix: consumer, handler, retries, request, handled, delayed,
+    /// observers.
     #[arg(long, default_value = "")]
     only: String,
 }
 
-/// Runs all figures: a line of JSON for each on stdout, then a table against the aims on stderr.
+/// Measures every figure. Prints JSON lines to stdout, and a comparison with the targets to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let cluster = settled_cluster(3, &[]).await?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;

@@ -1,4 +1,4 @@
-//! Many observers of one topic: what they cost the links.
+//! Measures the link traffic caused by many observers of one topic.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(super) const COUNTS: [usize; 2] = [3, 999];
 
 const EVENTS: u64 = 20_000;
 const EVENT_BYTES: usize = 128;
-/// Nodes count what their links have sent every 5 seconds.
+/// Nodes update their link metrics every 5 seconds.
 const COUNTED_AFTER: Duration = Duration::from_secs(6);
 const SENT_BYTES: &str = "weft_link_sent_bytes_total";
 
@@ -24,18 +24,18 @@ pub(super) fn name(count: usize) -> String {
     format!("observers, {count} on 3 nodes")
 }
 
-/// Every observer gets every event. Bytes on the links are those of replication, and of the feeds that observers share.
+/// Delivers every event to every observer. The link bytes include replication and the feeds that observers share.
 pub(super) async fn observers(cluster: &Cluster, client: &Client, count: usize) -> Result<Figure> {
     let topic = topic(client, &format!("observed-{count}")).await?;
     let mut observing = JoinSet::new();
-    // A connection to each node carries its share.
+    // Each node serves a third of the observers, over one connection.
     for address in cluster.addresses() {
-        let near = Client::connect([address]).await.context("connect")?;
+        let node_client = Client::connect([address]).await.context("connect")?;
         for _ in 0..count / 3 {
-            let mut observer = near.subscriber(&topic).start(StartAt::Earliest).observe().await.context("observe")?;
+            let mut observer = node_client.subscriber(&topic).start(StartAt::Earliest).observe().await.context("observe")?;
             observing.spawn(async move {
                 for _ in 0..EVENTS {
-                    observer.next().await?.context("the observer goes on")?;
+                    observer.next().await?.context("the observer's stream ended")?;
                 }
                 anyhow::Ok(())
             });
@@ -45,7 +45,7 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, count: usize) 
     let producer = client.producer(&topic).open().await?;
     let before = sent_bytes(cluster).await?;
     let mut figure = Figure::new(name(count));
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     for number in 0..EVENTS {
         producer.push(events.make(number)).await?;
     }
@@ -54,12 +54,12 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, count: usize) 
     while let Some(observed) = observing.join_next().await {
         observed??;
     }
-    stretch.end()?.of(EVENTS * count as u64, &mut figure);
+    meter.end()?.of(EVENTS * count as u64, &mut figure);
     figure.set("link_bytes_per_event", (sent_bytes(cluster).await? - before) / EVENTS as f64);
     Ok(figure)
 }
 
-/// UDP payload that all nodes have sent to each other, up to now.
+/// Returns the total UDP payload that the nodes have sent to each other so far.
 async fn sent_bytes(cluster: &Cluster) -> Result<f64> {
     tokio::time::sleep(COUNTED_AFTER).await;
     let mut sum = 0.0;

@@ -1,4 +1,4 @@
-//! Publishers that wait for more than a place in the log: for a reply, or until a group has handled their event.
+//! Measures publishers that wait for more than a commit: for a reply, or for a group to handle their event.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,10 @@ pub(super) const REQUESTS: [(&str, Ack); 2] =
     [("request and reply", Ack::Accepted), ("request, durable", Ack::Committed)];
 pub(super) const HANDLED: &str = "handled, one at a time";
 
-/// How long one of them may take.
+/// The timeout of one request or publish.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Requests over a topic, the next one after the reply to the one before.
+/// Measures request-reply over a topic, one request at a time.
 pub(super) async fn request(
     cluster: &Cluster,
     client: &Client,
@@ -26,11 +26,11 @@ pub(super) async fn request(
     time: Duration,
 ) -> Result<Figure> {
     let topic = topic(client, &format!("requests-{}", ack.as_str_name())).await?;
-    let answers = client.clone();
-    let mut asked = client.subscriber(&topic).start(StartAt::Now).observe().await.context("observe")?;
-    let answering = tokio::spawn(async move {
-        while let Some(request) = asked.next().await? {
-            answers.reply(&request.event()?, event("", "reply")).await?;
+    let responder = client.clone();
+    let mut requests = client.subscriber(&topic).start(StartAt::Now).observe().await.context("observe")?;
+    let responding = tokio::spawn(async move {
+        while let Some(request) = requests.next().await? {
+            responder.reply(&request.event()?, event("", "reply")).await?;
         }
         anyhow::Ok(())
     });
@@ -38,11 +38,11 @@ pub(super) async fn request(
         client.request_with(&topic, event("k", "request"), TIMEOUT, 1, ack).await.context("a reply").map(drop)
     })
     .await;
-    answering.abort();
+    responding.abort();
     figure
 }
 
-/// Publishes that are answered when a group has acked their event.
+/// Measures publishes whose receipt arrives once a group has acked the event.
 pub(super) async fn handled(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     let topic = topic(client, "handled").await?;
     client.groups().create(&topic, "bench", StartAt::Earliest, GroupSettings::default()).await?;
@@ -67,23 +67,23 @@ async fn one_by_one(
     cluster: &Cluster,
     name: &str,
     time: Duration,
-    ask: impl AsyncFn() -> Result<()>,
+    send: impl AsyncFn() -> Result<()>,
 ) -> Result<Figure> {
-    waits_for("an answer");
+    waits_for("a response");
     let warm_up = Instant::now() + time / 5;
     while Instant::now() < warm_up {
-        ask().await?;
+        send().await?;
     }
     let mut histogram: Histogram<u64> = micros()?;
     let mut figure = Figure::new(name);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     let until = Instant::now() + time;
     while Instant::now() < until {
         let began = Instant::now();
-        ask().await?;
+        send().await?;
         histogram.saturating_record(began.elapsed().as_micros() as u64);
     }
-    stretch.end()?.of(histogram.len(), &mut figure);
+    meter.end()?.of(histogram.len(), &mut figure);
     figure.percentiles(&histogram);
     Ok(figure)
 }

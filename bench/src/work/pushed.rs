@@ -1,4 +1,4 @@
-//! A group's events, fetched by a consumer, pushed to a handler, and given back once.
+//! Measures group delivery: to a consumer, to a push handler, and with one retry per event.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,21 +20,21 @@ pub(super) const CONSUMER: &str = "consumer, ack per event";
 pub(super) const HANDLER: &str = "handler, in batches";
 pub(super) const RETRIES: &str = "retries, each event twice";
 
-/// Events stored before any is given out.
+/// The number of events that are stored before delivery starts.
 pub(super) const STORED: u64 = 300_000;
 const EVENT_BYTES: usize = 128;
 /// Deliveries in flight to a consumer.
 pub(super) const CREDIT: u64 = 10_000;
 const SERVICE: &str = "bench.Handler";
 
-/// A topic of its own with `count` events.
+/// Creates a topic and fills it with `count` events.
 pub(super) async fn store(client: &Client, name: &str, count: u64) -> Result<String> {
     let topic = topic(client, name).await?;
     fill(client, &topic, count).await?;
     Ok(topic)
 }
 
-/// Publishes so many events.
+/// Publishes `count` events.
 pub(super) async fn fill(client: &Client, topic: &str, count: u64) -> Result<()> {
     waits_for("events to be stored");
     let events = Events::of(EVENT_BYTES);
@@ -46,22 +46,22 @@ pub(super) async fn fill(client: &Client, topic: &str, count: u64) -> Result<()>
     Ok(())
 }
 
-/// What the others are compared with.
+/// Measures a plain consumer, which is the baseline for the other figures.
 pub(super) async fn consumer(cluster: &Cluster, client: &Client) -> Result<Figure> {
     let topic = store(client, "consumer", STORED).await?;
     let mut consumer = client.subscriber(&topic).credit(CREDIT).group("bench").await.context("join")?;
     waits_for("events to be delivered and acked");
     let mut figure = Figure::new(CONSUMER);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     for _ in 0..STORED {
         consumer.next().await?.handle.ack();
     }
     consumer.flush_acks().await?;
-    stretch.end()?.of(STORED, &mut figure);
+    meter.end()?.of(STORED, &mut figure);
     Ok(figure)
 }
 
-/// One instance, in this process.
+/// Measures a handler with one instance, which runs in this process.
 pub(super) async fn handler(cluster: &Cluster, client: &Client) -> Result<Figure> {
     let topic = store(client, "handler", STORED).await?;
     let listener = TcpListener::bind("127.0.0.1:0").await.context("listen for events")?;
@@ -76,26 +76,26 @@ pub(super) async fn handler(cluster: &Cluster, client: &Client) -> Result<Figure
     let serving = tokio::spawn(serving);
     client.services().instance(SERVICE, &address.to_string()).register_once().await.context("register")?;
     let mut figure = Figure::new(HANDLER);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     client.handlers().bind(&topic, "bench", &format!("{SERVICE}/HandleBatch"), Binding::default()).await?;
     waits_for("the handler to have all events");
     while count.load(Ordering::Relaxed) < STORED {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    stretch.end()?.of(count.load(Ordering::Relaxed), &mut figure);
+    meter.end()?.of(count.load(Ordering::Relaxed), &mut figure);
     serving.abort();
     Ok(figure)
 }
 
-/// A storm: every event is refused once, and acked the second time.
+/// Measures a retry storm: every event is nacked once and acked on its second attempt.
 pub(super) async fn retries(cluster: &Cluster, client: &Client) -> Result<Figure> {
     let topic = store(client, "retries", STORED).await?;
     let settings = GroupSettings { backoff_first_ms: Some(1), ..GroupSettings::default() };
     client.groups().create(&topic, "bench", StartAt::Earliest, settings).await.context("make the group")?;
     let mut consumer = client.subscriber(&topic).credit(CREDIT).group("bench").await.context("join")?;
     let mut figure = Figure::new(RETRIES);
-    let stretch = Stretch::begin(cluster)?;
-    waits_for("events to come again");
+    let meter = Stretch::begin(cluster)?;
+    waits_for("events to be redelivered");
     let mut acked = 0;
     while acked < STORED {
         let delivery = consumer.next().await?;
@@ -107,6 +107,6 @@ pub(super) async fn retries(cluster: &Cluster, client: &Client) -> Result<Figure
         }
     }
     consumer.flush_acks().await?;
-    stretch.end()?.of(STORED, &mut figure);
+    meter.end()?.of(STORED, &mut figure);
     Ok(figure)
 }

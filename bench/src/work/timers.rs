@@ -1,4 +1,4 @@
-//! Delayed events: how late they come.
+//! Measures how late delayed events are delivered.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,16 +13,16 @@ use crate::parts::waits_for;
 pub(super) const DELAYED: &str = "delayed, 10,000 waiting";
 
 const WAITING: u64 = 10_000;
-/// They are due over so long, after the last has been published.
+/// The due times are spread over this period, which starts after publishing ends.
 const SPREAD: Duration = Duration::from_secs(5);
-/// How long it may take to publish them.
+/// The time allowed for publishing all events.
 const AHEAD: Duration = Duration::from_secs(4);
 
-/// From the time for which each event was asked to an observer that has it.
+/// Measures the time from each event's due time until an observer receives it.
 pub(super) async fn delayed(cluster: &Cluster, client: &Client) -> Result<Figure> {
     let topic = topic(client, "delayed").await?;
     let mut observer = client.subscriber(&topic).start(StartAt::Earliest).observe().await?;
-    waits_for("events to be taken");
+    waits_for("events to be accepted");
     let producer = client.producer(&topic).open().await?;
     let start_ms = now_us()? / 1_000 + AHEAD.as_millis() as u64;
     for number in 0..WAITING {
@@ -36,19 +36,19 @@ pub(super) async fn delayed(cluster: &Cluster, client: &Client) -> Result<Figure
     waits_for("delayed events");
     let mut histogram = micros()?;
     let mut figure = Figure::new(DELAYED);
-    let stretch = Stretch::begin(cluster)?;
+    let meter = Stretch::begin(cluster)?;
     for _ in 0..WAITING {
         let observed = observer.next().await?;
-        let event = observed.context("the observer goes on")?.event()?;
+        let event = observed.context("the observer's stream ended")?.event()?;
         let due_ms: u64 = std::str::from_utf8(&event.data)?.parse()?;
         histogram.saturating_record(now_us()?.saturating_sub(due_ms * 1_000).max(1));
     }
-    stretch.end()?.of(WAITING, &mut figure);
+    meter.end()?.of(WAITING, &mut figure);
     figure.percentiles(&histogram);
     Ok(figure)
 }
 
-/// Since 1970, as the nodes' clocks have it: all are on this machine.
+/// Returns Unix time in microseconds. The nodes run on this machine, so they share this clock.
 fn now_us() -> Result<u64> {
     Ok(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros())?)
 }
