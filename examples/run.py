@@ -1,7 +1,7 @@
-"""Tells a story with real programs: python3 examples/run.py hello
+"""Runs an example with real programs: python3 examples/run.py hello
 
-Starts a cluster (`weft dev`), does what the story's `story.py` says, shows each command as you could type it in the story's
-folder, and stops all that it has started. Exits with 1 if a promise of the story does not hold.
+Starts a local cluster, runs the example's `story.py`, and prints each command as you would type it in the example's
+directory. Stops everything that it started. Exits with 1 if a check fails.
 """
 
 import argparse
@@ -86,7 +86,7 @@ class Story:
             self.started.callback(lambda: [node.process.kill() for node in self.cluster])
         while not apart and "Ctrl-C" not in (line := self.cluster[0].process.stdout.readline()):
             if not line:
-                sys.exit("weft dev has ended")
+                sys.exit("weft dev exited before the cluster was ready")
 
     def say(self, text):
         """What happens next, for the reader."""
@@ -95,7 +95,7 @@ class Story:
     def start(self, command):
         """Starts a program that runs until the story ends."""
         if self.without and self.without in command:
-            command = f"echo left out: {command}"
+            command = f"echo skipped: {command}"
         program = Program(command, cwd=self.folder, env=self.environment)
         self.started.callback(program.stop)
         return program
@@ -104,7 +104,7 @@ class Story:
         """The same for a server; returns when it has said that it serves."""
         server = self.start(command)
         if not server.line():
-            sys.exit("it has ended")
+            sys.exit("the server exited before it was ready")
         return server
 
     def run(self, command, until=""):
@@ -112,9 +112,9 @@ class Story:
 
         until: run it again and again until it says these words, or the time for a command is over.
         """
-        print(f"$ {command}{until and f'    # until it says: {until}'}", flush=True)
+        print(f"$ {command}{until and f'    # until the output contains: {until}'}", flush=True)
         if self.without and self.without in command:
-            print("  left out", flush=True)
+            print("  skipped", flush=True)
             return ""
         deadline = time.monotonic() + TIMEOUT_S
         while until not in (said := self.output(command)) and time.monotonic() < deadline:
@@ -152,9 +152,9 @@ def environment(binaries, port, packages):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("story", choices=sorted(path.parent.name for path in EXAMPLES.glob("*/story.py")))
-    parser.add_argument("--port", type=int, default=7400, help="the first node's; the story uses 100 from it on")
-    parser.add_argument("--bin", type=pathlib.Path, help="where `weft` and `hello` are; they are built if it is not given")
-    parser.add_argument("--without", help="leave out the commands with these words, to see which promise needs them")
+    parser.add_argument("--port", type=int, default=7400, help="the first of the 100 ports that the example uses")
+    parser.add_argument("--bin", type=pathlib.Path, help="the directory that contains `weft` and `hello` (default: build them)")
+    parser.add_argument("--without", help="skip the commands that contain this text, to see which checks depend on them")
     args = parser.parse_args()
     folder = EXAMPLES / args.story
     spec = importlib.util.spec_from_file_location("story", folder / "story.py")
@@ -163,7 +163,7 @@ def main():
     variables = environment((args.bin or build()).resolve(), args.port, getattr(script, "PACKAGES", []))
     # Whatever ends the story ends its programs.
     for name in [signal.SIGTERM, signal.SIGINT, signal.SIGALRM]:
-        signal.signal(name, lambda number, _: sys.exit(f"ended by {signal.Signals(number).name}"))
+        signal.signal(name, lambda number, _: sys.exit(f"stopped by {signal.Signals(number).name}"))
     signal.alarm(STORY_S)
     print(script.__doc__)
     with contextlib.ExitStack() as started:

@@ -49,8 +49,8 @@ def chromium():
         run("apt-get", "-q", "update")
         run("apt-get", "install", "-q", "-y", "--no-install-recommends", "chromium")
     except (OSError, subprocess.CalledProcessError) as error:
-        sys.exit(f"there is no Chromium, and it cannot be installed: {error}")
-    return shutil.which("chromium") or sys.exit("the package `chromium` is installed, but has no program of that name")
+        sys.exit(f"Chromium is missing and could not be installed: {error}")
+    return shutil.which("chromium") or sys.exit("the package `chromium` is installed, but `chromium` is not in PATH")
 
 
 def pip(folder, package):

@@ -1,4 +1,4 @@
 service Cart {
-  // Which instance has the cart of `user`.
+  // Returns the name of the instance that served `user`.
   string get(1: string user),
 }

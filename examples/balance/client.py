@@ -17,4 +17,4 @@ answers = [[node.get(f"user-{number}") for node in nodes] for number in range(60
 for instance, calls in sorted(collections.Counter(sum(answers, [])).items()):
     print(f"{instance}: {calls}")
 if len(nodes) > 1:
-    print("users with one instance:", sum(len(set(instances)) == 1 for instances in answers))
+    print("users routed to a single instance:", sum(len(set(instances)) == 1 for instances in answers))

@@ -17,5 +17,5 @@ class Handler:
 cart = thriftpy2.load("cart.thrift", module_name="cart_thrift")
 framed = TFramedTransportFactory()
 server = make_server(cart.Cart, Handler(), "127.0.0.1", PORT, trans_factory=framed, client_timeout=None)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve()

@@ -1,30 +1,30 @@
-"""Three instances that weigh 1, 2 and 3, and four ways to share calls among them."""
+"""Four load-balancing policies over three instances with the weights 1, 2 and 3."""
 
 
 def tell(story):
-    story.say("Three instances of the service Cart, named by their weights.")
+    story.say("Start three instances of the service Cart, each named after its weight.")
     for weight in [1, 2, 3]:
         port = story.port + 90 + weight
         story.serve(f"python3 server.py {port} cart-{weight}")
         story.run(f"weft service register thrift:Cart --address 127.0.0.1:{port} --weight {weight}", "it is healthy")
 
-    story.say("One after the other, whatever they weigh.")
+    story.say("Round-robin ignores the weights.")
     story.run("weft service configure thrift:Cart --balance round-robin")
-    story.promise("Each has the same number of calls.", calls(story, 1) == [200, 200, 200])
+    story.promise("Each instance gets the same number of calls.", calls(story, 1) == [200, 200, 200])
 
-    story.say("At random, whatever they weigh.")
+    story.say("Random balancing also ignores the weights.")
     story.run("weft service configure thrift:Cart --balance random")
-    story.promise("Each has about a third.", is_near(calls(story, 1), [200, 200, 200]))
+    story.promise("Each instance gets about a third of the calls.", is_near(calls(story, 1), [200, 200, 200]))
 
-    story.say("At random, by weight.")
+    story.say("Weighted balancing picks at random, in proportion to the weights.")
     story.run("weft service configure thrift:Cart --balance weighted")
-    story.promise("They share the calls about as 1:2:3.", is_near(calls(story, 1), [100, 200, 300]))
+    story.promise("The calls are split roughly 1:2:3.", is_near(calls(story, 1), [100, 200, 300]))
 
-    story.say("By user: the key is the argument 1 of `get` in cart.thrift. The client knows nothing of that.")
+    story.say("Keyed balancing routes by user. The key is argument 1 of `get` in cart.thrift, and the client is unchanged.")
     story.run("weft service configure thrift:Cart --balance keyed --key thrift:Cart/get=1")
     *shared, same = calls(story, 3)
-    story.promise("A user has the same instance at every node.", same == 600)
-    story.promise("They share the users about as 1:2:3.", is_near(shared, [300, 600, 900]))
+    story.promise("Every node routes a user to the same instance.", same == 600)
+    story.promise("The users are split roughly 1:2:3.", is_near(shared, [300, 600, 900]))
 
 
 def calls(story, nodes):

@@ -22,7 +22,7 @@ def ask(method, path, body=None):
     return node.getresponse().read()
 
 
-print(f"{NAME} cooks", flush=True)
+print(f"{NAME} is cooking", flush=True)
 while True:
     orders = json.loads(ask("GET", "/next?wait=60s&max=5"))["events"]
     time.sleep(sum(chance.expovariate(1 / MEAN_S) for _ in orders))

@@ -1,4 +1,4 @@
-"""A kitchen and its guests: how busy the cooks are, how the queue grows, and how it shrinks when others help."""
+"""Capacity planning in a kitchen: the queue grows when one cook is overloaded, and shrinks when more cooks join."""
 
 import time
 
@@ -8,7 +8,7 @@ NODES_APART = True
 def tell(story):
     story.run("weft topic create orders --partitions 1")
 
-    story.say("One cook, and five guests per second.")
+    story.say("One cook serves five orders per second.")
     story.serve(f"python3 cook.py {story.port} Ada")
     story.start(f"python3 guests.py {story.port} 5")
     *_, calm = [busy_and_waiting(story) for _ in range(5)]
@@ -17,13 +17,13 @@ def tell(story):
     # Times of a few dozen orders are off by half from the mean of many, and this machine has other things to do.
     story.promise("Orders take about as long as queueing theory predicts.", -67 < float(response[-2]) < 200)
 
-    story.say("With 20 more per second there is more to do than one cook can.")
+    story.say("Another 20 orders per second overload the cook.")
     story.start(f"python3 guests.py {story.port} 20")
     rush = [busy_and_waiting(story) for _ in range(3)]
-    story.promise("The cook is busier.", rush[-1][0] > calm[0])
+    story.promise("The cook's utilisation rises.", rush[-1][0] > calm[0])
     story.promise("The queue grows.", rush[-1][1] > calm[1] + 5)
 
-    story.say("Two assistants come, while guests do.")
+    story.say("Two assistants join while orders keep arriving.")
     for index in [1, 2]:
         story.start(f"python3 cook.py {story.port + 10 * index} assistant-{index}")
     longest = waiting = rush[-1][1]
@@ -32,7 +32,7 @@ def tell(story):
         busy, waiting = busy_and_waiting(story)
         longest = max(longest, waiting)
     story.promise("The queue shrinks.", waiting <= longest / 2)
-    story.promise("Three share the work: each is less busy.", busy < rush[-1][0])
+    story.promise("Utilisation falls with three cooks.", busy < rush[-1][0])
 
 
 def busy_and_waiting(story):

@@ -75,5 +75,5 @@ class Server(ThreadingHTTPServer):
 with database() as opened:
     opened.execute(TABLE)
 server = Server(("127.0.0.1", PORT), Handler)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve_forever()

@@ -56,5 +56,5 @@ with ThreadPoolExecutor(len(carts)) as threads:
     meant = dict(zip(carts, threads.map(fill, carts)))
 for cart, (items, ids) in meant.items():
     found = ask(f"{CALL}/{cart}", headers={"ce-partitionkey": cart})
-    verdict = "as meant" if (found["items"], found["changes"]) == (items, ids) else f"not {items} by {ids}"
-    print(f"{cart} has {found['items']}, {verdict}, by {found['instances']}")
+    verdict = "as expected" if (found["items"], found["changes"]) == (items, ids) else f"but expected {items} after {ids}"
+    print(f"{cart} contains {found['items']}, {verdict}, updated by {found['instances']}")

@@ -13,17 +13,17 @@ ORDER = {"item": "Käse", "count": 2, "price": 7.5, "paid": True}
 def tell(story):
     publisher, reader, _ = story.http
 
-    story.say("A shop publishes an order as JSON, and a scale that is broken publishes a weight as MessagePack.")
+    story.say("A shop publishes an order as JSON, and a faulty scale publishes a weight as MessagePack.")
     story.run("weft topic create orders")
     story.run(f"python3 publish.py {publisher}")
 
-    story.say("Each reader says which formats it understands.")
+    story.say("Each reader requests the order in four formats.")
     for program in ["python3 read.py", "node read.js"]:
         said = story.run(f"{program} {reader} order {' '.join(FORMATS)}")
         came = dict(line.split(": ", 1) for line in said.splitlines() if ": " in line)
-        story.promise("It gets the order in each of them.", list(came) == FORMATS)
-        story.promise("They all say the same.", all(json.loads(data) == ORDER for data in came.values()))
+        story.promise("The reader receives each requested format.", list(came) == FORMATS)
+        story.promise("All formats decode to the same order.", all(json.loads(data) == ORDER for data in came.values()))
 
-    story.say("The scale says that something weighs NaN, which CBOR has, too, but JSON has not.")
+    story.say("The scale reported NaN, which CBOR can represent but JSON cannot.")
     said = story.run(f"python3 read.py {reader} weight application/cbor application/json")
-    story.promise("What cannot be converted comes as it was, and says why.", "application/msgpack: " in said and "\nnot application/json: " in said)
+    story.promise("Data that cannot be converted is delivered as published, with the reason.", "application/msgpack: " in said and "\nnot application/json: " in said)

@@ -17,5 +17,5 @@ class Handler:
 hello = thriftpy2.load("hello.thrift", module_name="hello_thrift")
 framed = TFramedTransportFactory()
 server = make_server(hello.HelloService, Handler(), "127.0.0.1", PORT, trans_factory=framed, client_timeout=None)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve()

@@ -16,7 +16,7 @@ class Handler:
 
     def work(self, ms):
         if ms < 0:
-            raise worker.Refusal(why="nobody works for less than no time")
+            raise worker.Refusal(why="the duration must not be negative")
         time.sleep(ms / 1000)
         return f"worked for {ms} ms"
 
@@ -24,5 +24,5 @@ class Handler:
 framed = TFramedTransportFactory()
 port = int(sys.argv[1])
 server = make_server(worker.Worker, Handler(), "127.0.0.1", port, trans_factory=framed, client_timeout=None)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve()

@@ -3,8 +3,8 @@ exception Refusal {
 }
 
 service Worker {
-  // Answers at once. Weft calls it to find out whether the worker lives.
+  // Returns immediately. Weft calls it as a health check.
   void ping(),
-  // Works for so long.
+  // Works for `ms` milliseconds.
   string work(1: i32 ms) throws (1: Refusal refusal),
 }

@@ -17,4 +17,4 @@ schedule = {
 body, headers = json.dumps(schedule).encode(), {"content-type": "application/json"}
 request = urllib.request.Request(f"http://127.0.0.1:{sys.argv[1]}/v1/schedules", body, headers)
 with urllib.request.urlopen(request) as answer:
-    print("asks every", json.load(answer)["everyMs"], "ms")
+    print("the schedule fires every", json.load(answer)["everyMs"], "ms")

@@ -31,5 +31,5 @@ def finish(event, token):
 
 framed = TFramedTransportFactory()
 server = make_server(weft.EventHandler, Handler(), "127.0.0.1", PORT, trans_factory=framed, client_timeout=None)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve()

@@ -31,5 +31,5 @@ class Handler(BaseHTTPRequestHandler):
 
 
 server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve_forever()

@@ -1,4 +1,4 @@
-"""A clock asks two services every second: one answers at once, the other accepts the question now and answers later."""
+"""A schedule sends a request to two services every second. One replies immediately, and the other replies later."""
 
 import os
 
@@ -8,7 +8,7 @@ os.environ["WEFT_EVENTS__SCHEDULE_INTERVAL_MIN"] = "1s"
 
 
 def tell(story):
-    story.say("A price list is told of events by HTTP and answers at once. A forecast is told by Thrift and takes its time.")
+    story.say("The price list is an HTTP handler that replies immediately. The forecast is a Thrift handler that replies later.")
     story.run("weft topic create questions")
     story.run("weft topic create answers --partitions 1")
     price, forecast = story.port + 90, story.port + 91
@@ -18,16 +18,16 @@ def tell(story):
     story.run(f"weft service register thrift:Forecast --address 127.0.0.1:{forecast}", "it is healthy")
     story.run("weft handler bind questions forecast thrift:Forecast/handle")
 
-    story.say("A schedule asks every second, and has the answers sent to a topic.")
+    story.say("A schedule publishes a request every second, and the replies go to a topic.")
     story.run(f"python3 clock.py {story.port}")
     answers = story.run("weft subscribe answers --from earliest --count 8 --format '{data}'").splitlines()
     for service, word in [("price list", "costs"), ("forecast", "will cost")]:
         ticks = [answer.split(":")[0] for answer in answers if word in answer]
         expected = [f"clock/{number}" for number in range(1, len(ticks) + 1)]
-        story.promise(f"The {service} answers each tick once.", ticks and sorted(ticks) == expected)
+        story.promise(f"The {service} replies to each tick once.", ticks and sorted(ticks) == expected)
     in_between = answers[: answers.index("clock/1: tea will cost more")]
-    story.promise("The clock does not wait for the forecast.", len(in_between) > 1)
+    story.promise("The schedule does not wait for the forecast.", len(in_between) > 1)
 
-    story.say("Who asks by hand gets both answers back.")
+    story.say("A manual request receives both replies.")
     first, second = story.run("weft request questions --data now --replies 2").splitlines()
-    story.promise("The price comes first, then the forecast.", "costs" in first and "will cost" in second)
+    story.promise("The price arrives before the forecast.", "costs" in first and "will cost" in second)

@@ -19,7 +19,7 @@ class Handler(http.server.SimpleHTTPRequestHandler):
     def do_POST(self):
         """A file is there."""
         file = from_http(dict(self.headers), self.rfile.read(int(self.headers["content-length"]))).data
-        print(f"is told of {file['name']}", flush=True)
+        print(f"processing {file['name']}", flush=True)
         lines, sha256 = 0, hashlib.sha256()
         with urllib.request.urlopen(f"{NODE}/v1/files/{file['id']}") as content:
             while part := content.read(READ_BYTES):
@@ -39,5 +39,5 @@ class Handler(http.server.SimpleHTTPRequestHandler):
 
 
 server = http.server.ThreadingHTTPServer(("127.0.0.1", PORT), Handler)
-print("serves", flush=True)
+print("serving", flush=True)
 server.serve_forever()

@@ -1,4 +1,4 @@
-"""A page uploads a file, and shows what a service makes of it. The node that takes the file dies on the way."""
+"""A web page uploads a file and shows a service's result for it. The receiving node is killed during the upload."""
 
 import hashlib
 import pathlib
@@ -15,26 +15,26 @@ def tell(story):
     nodes = [f"http://127.0.0.1:{port}" for port in story.http]
     site = f"http://127.0.0.1:{story.port + 90}"
 
-    story.say("A service in Python has the page, and is told of each file that is there.")
+    story.say("A Python service hosts the page, and receives an event for each completed upload.")
     story.run("weft topic create files")
     server = story.serve(f"python3 server.py {story.port + 90} {nodes[2]}")
     story.run(f"weft handler bind files counter {site}/files --filter 'type = dev.weft.file'")
 
-    story.say("Somebody opens the page, chooses a file of 24 MB, and presses the button.")
+    story.say("A user opens the page, chooses a 24 MB file, and clicks the button.")
     content = b"".join(b"%999d\n" % number for number in range(LINES))
     file = pathlib.Path(story.room, "numbers.txt")
     file.write_bytes(content)
     chromium = tools.chromium()
     if not chromium:
-        story.say("There is no Chromium: install the package `chromium`. Node.js runs the code of the page instead.")
+        story.say("Chromium is not installed (package `chromium`), so Node.js runs the page's code instead.")
     page = f"{site}/page.html?{'&'.join(f'node={node}' for node in nodes)}"
     browser = story.start(f"node browser.js '{page}' {file} {chromium or ''}")
-    story.promise("A part of the file is there.", browser.until("4 of "))
+    story.promise("Part of the file is uploaded.", browser.until("4 of "))
 
-    story.say("The node that takes it dies.")
+    story.say("Kill the node that is receiving the upload.")
     story.cluster[0].signal("KILL")
     said = browser.lines() or [""]
-    story.promise("The upload goes on at another node.", any(nodes[1] in line for line in said))
+    story.promise("The upload resumes on another node.", any(nodes[1] in line for line in said))
     expected = f"{LINES} lines, SHA-256 {hashlib.sha256(content).hexdigest()}"
-    story.promise("The page shows what the service says: not a byte is missing, and none is there twice.", said[-1] == expected)
-    story.promise("The service was told when all of the file was there.", server.line() == "is told of numbers.txt")
+    story.promise("The page shows the service's result, and the checksum matches the file.", said[-1] == expected)
+    story.promise("The service was notified when the upload completed.", server.line() == "processing numbers.txt")

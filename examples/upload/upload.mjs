@@ -15,10 +15,10 @@ export async function upload(file, nodes, say) {
       const answer = await fetch(nodes[node] + path, { method, headers, body }).catch(() => null);
       if (answer && answer.status < 500) return answer;
       node = (node + 1) % nodes.length;
-      say(`no answer: goes on at ${nodes[node]}`);
+      say(`node unavailable, resuming at ${nodes[node]}`);
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
     }
-    throw new Error("no node answers");
+    throw new Error("no node is available");
   }
 
   const begin = `/v1/topics/files/files?${WAIT}&name=${encodeURIComponent(file.name)}`;
@@ -27,11 +27,11 @@ export async function upload(file, nodes, say) {
   // 409 says that the upload is at another place: what the dead node had sent on still counts.
   while ([201, 204, 409].includes(answer.status)) {
     const offset = Number(answer.headers.get("upload-offset"));
-    say(`${offset >> 20} of ${file.size >> 20} MiB are there`);
+    say(`${offset >> 20} of ${file.size >> 20} MiB uploaded`);
     const piece = file.slice(offset, offset + PIECE_BYTES);
     answer = await ask(`${location}?${WAIT}`, "PATCH", { "upload-offset": offset }, piece);
   }
   const said = await answer.json();
   if (!answer.ok) throw new Error(said.detail);
-  return said.receipt.handled?.[0].result ?? "the file is there, and the service has not answered yet";
+  return said.receipt.handled?.[0].result ?? "the upload is complete, but the service has not responded yet";
 }

@@ -1,4 +1,4 @@
-//! Says hello from Rust through the Thrift port of a node: `cargo run -p hello -- PORT`.
+//! Calls `HelloService` from Rust through a node's Thrift port: `cargo run -p hello -- PORT`.
 
 use thrift::protocol::{
     TBinaryInputProtocol, TBinaryOutputProtocol, TFieldIdentifier, TInputProtocol, TMessageIdentifier, TMessageType,
@@ -7,19 +7,20 @@ use thrift::protocol::{
 use thrift::transport::{TFramedReadTransport, TFramedWriteTransport, TIoChannel, TTcpChannel};
 
 fn main() -> thrift::Result<()> {
-    let port = std::env::args().nth(1).ok_or("name the Thrift port of a node, as 7402")?;
+    let port = std::env::args().nth(1).ok_or("pass a node's Thrift port, such as 7402")?;
     let mut channel = TTcpChannel::new();
     channel.open(format!("127.0.0.1:{port}"))?;
     let (read, write) = channel.split()?;
     let mut input = TBinaryInputProtocol::new(TFramedReadTransport::new(read), true);
     let output = TBinaryOutputProtocol::new(TFramedWriteTransport::new(write), true);
-    // The service's name goes before the method's: a node has one port for all services.
+    // A node serves all services on one port, so each call prefixes the method name with the service name.
     let mut output = TMultiplexedOutputProtocol::new("HelloService", output);
     println!("{}", say_hello(&mut input, &mut output, "Rust")?);
     Ok(())
 }
 
-/// What `thrift --gen rs hello.thrift` would write, by hand, so that the example needs no compiler.
+/// A handwritten equivalent of what `thrift --gen rs hello.thrift` generates, so that the example needs no Thrift
+/// compiler.
 fn say_hello(input: &mut dyn TInputProtocol, output: &mut dyn TOutputProtocol, name: &str) -> thrift::Result<String> {
     output.write_message_begin(&TMessageIdentifier::new("sayHello", TMessageType::Call, 1))?;
     output.write_struct_begin(&TStructIdentifier::new("HelloServiceSayHelloArgs"))?;
@@ -34,18 +35,18 @@ fn say_hello(input: &mut dyn TInputProtocol, output: &mut dyn TOutputProtocol, n
     if input.read_message_begin()?.message_type == TMessageType::Exception {
         return Err(thrift::Error::Application(thrift::Error::read_application_error_from_in_protocol(input)?));
     }
-    let mut answer = String::new();
+    let mut greeting = String::new();
     input.read_struct_begin()?;
     loop {
         let field = input.read_field_begin()?;
         match field.id {
             _ if field.field_type == TType::Stop => break,
-            Some(0) => answer = input.read_string()?,
+            Some(0) => greeting = input.read_string()?,
             _ => input.skip(field.field_type)?,
         }
         input.read_field_end()?;
     }
     input.read_struct_end()?;
     input.read_message_end()?;
-    Ok(answer)
+    Ok(greeting)
 }

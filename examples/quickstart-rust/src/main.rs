@@ -1,5 +1,6 @@
-//! Publishes ten orders and handles them as a member of a group. Start `cargo run --release -- dev` first, then, as often as you
-//! like: `cargo run -p quickstart`.
+//! Publishes ten orders and handles them as a member of a consumer group.
+//!
+//! Start a node with `cargo run --release -- dev`, then run `cargo run -p quickstart` as often as you like.
 
 use anyhow::Result;
 use weft_sdk::{Client, ErrorCode, event};
@@ -8,7 +9,7 @@ const ORDERS: usize = 10;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // Any node of the cluster will do; the client learns the others from it.
+    // Connect to any node. The client discovers the others from it.
     let node = std::env::var("WEFT_SERVER").unwrap_or_else(|_| "127.0.0.1:7400".to_owned());
     let client = Client::connect([node]).await?;
     match client.topics().create("quickstart", 8).await {
@@ -18,7 +19,7 @@ async fn main() -> Result<()> {
 
     let producer = client.producer("quickstart").open().await?;
     for number in 0..ORDERS {
-        // Events of one key stay in order.
+        // Events with the same key stay in order.
         let customer = format!("customer-{}", number % 3);
         let receipt = producer.send(event(customer.clone(), format!("order {number}"))).await?.await?;
         println!(
@@ -28,7 +29,7 @@ async fn main() -> Result<()> {
     }
     producer.close().await?;
 
-    // The group remembers what it has acked: another run gets only what is new.
+    // The group remembers what it has acked, so another run receives only new events.
     let mut consumer = client.subscriber("quickstart").group("billing").await?;
     for _ in 0..ORDERS {
         let delivery = consumer.next().await?;

@@ -1,5 +1,7 @@
-//! Is called with orders, in place of fetching them. Start `cargo run --release -- dev` first; then
-//! `cargo run -p quickstart --bin handler`, and `cargo run -p quickstart` beside it publishes orders.
+//! A push handler: Weft calls it with each order, so it does not have to fetch them.
+//!
+//! Start a node with `cargo run --release -- dev`, then run `cargo run -p quickstart --bin handler`. Publish orders
+//! from another terminal with `cargo run -p quickstart`.
 
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ async fn main() -> Result<()> {
     let serving = Server::builder().add_service(service(handle)).serve_with_incoming(TcpListenerStream::new(listener));
     let serving = tokio::spawn(serving);
 
-    // Renewed while this program runs, and gone soon after it.
+    // The registration is renewed while this program runs, and expires soon after it exits.
     let _registration = client.services().instance("quickstart.Stock", &address).register().await?;
     client.handlers().bind("quickstart", "stock", "quickstart.Stock/HandleBatch", Binding::default()).await?;
     println!("waiting for orders at {address}");
