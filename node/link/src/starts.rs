@@ -24,7 +24,7 @@ pub trait StartStore: Send + Sync + 'static {
     fn announce(&self) -> BoxFuture<'_, ()>;
 }
 
-/// What a data directory records about starts. The default records nothing.
+/// The node starts recorded in a data directory. Empty by default.
 #[derive(Default)]
 pub struct StartHistory {
     /// This node's own starts.

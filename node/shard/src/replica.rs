@@ -253,7 +253,7 @@ impl ShardReplica {
         }
         self.shared.metrics.tail_misses.inc();
         let mut batches = self.segments.read(partition, Offset(from), bytes_max).await?;
-        // The segments may already hold what is appended but not published.
+        // The segments may contain batches that are appended but not yet published.
         while batches.last().is_some_and(|batch| !ends_by(batch, end)) {
             batches.pop();
         }

@@ -107,7 +107,7 @@ pub struct StoredVote {
     pub committed: bool,
 }
 
-/// What a group's log held when it was opened.
+/// A group's log bounds, vote and commit position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// The last purged position.

@@ -69,10 +69,10 @@ struct SegmentState {
 }
 
 pub(super) fn segment_path(dir: &Path, partition: PartitionId, base: Offset, version: u64) -> PathBuf {
-    let folder = dir.join(format!("t{}-p{}", partition.topic.0, partition.index));
+    let partition_dir = dir.join(format!("t{}-p{}", partition.topic.0, partition.index));
     match version {
-        0 => folder.join(format!("{:020}.seg", base.0)),
-        _ => folder.join(format!("{:020}.v{version}.seg", base.0)),
+        0 => partition_dir.join(format!("{:020}.seg", base.0)),
+        _ => partition_dir.join(format!("{:020}.v{version}.seg", base.0)),
     }
 }
 

@@ -450,7 +450,7 @@ impl ShardFiles {
         !self.state.lock().garbage.is_empty()
     }
 
-    /// Replaces all files by these; those that are not among them become garbage.
+    /// Replaces all segment files with `segments`. Existing files that are not in `segments` become garbage.
     pub(super) fn switch(&self, segments: Vec<Arc<Segment>>) {
         let mut state = self.state.lock();
         // The Install record acts as a checkpoint of its own, and the checkpoint before it still refers to the old

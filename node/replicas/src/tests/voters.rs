@@ -84,7 +84,7 @@ fn a_node_that_knows_no_leader_of_the_registry_is_not_followed() {
 /// Each joining node triggers a new plan while the previous plan's moves are in progress. That must not remove a
 /// replica that is already a voter: a group that has grown from one replica to two needs both.
 #[test]
-fn nodes_that_join_one_after_the_other_cost_no_shard_its_majority() {
+fn sequential_joins_preserve_every_shard_majority() {
     for _ in 0..3 {
         let mut cluster = founded(1);
         cluster.node(0).create_topic("before");
