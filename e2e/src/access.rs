@@ -55,18 +55,18 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn start(args: &Args, report: &mut Report) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-access-").context("create a directory for tokens")?;
-    let file = folder.path().join("admin.token");
+    let directory = TempDir::with_prefix("weft-e2e-access-").context("create a directory for tokens")?;
+    let file = directory.path().join("admin.token");
     std::fs::write(&file, weft(&["token", "generate"])?).context("write a token")?;
     let admin = file.to_str().context("the path is not UTF-8")?;
     let mode = if args.how.is_some() { "off" } else { "enforce" };
-    let mut provider = jwt::Provider::new(folder.path())?;
+    let mut provider = jwt::Provider::new(directory.path())?;
     let variables = [
         ("WEFT_ACCESS__MODE", mode),
         ("WEFT_ACCESS__ADMIN_TOKEN_FILE", admin),
         ("WEFT_ACCESS__AUDIT_TOPIC", "weft.audit"),
     ];
-    let authorities = certificates::Authorities::make(folder.path())?;
+    let authorities = certificates::Authorities::make(directory.path())?;
     let tls = authorities.variables();
     let tls: Vec<(&str, &str)> = tls.iter().map(|(name, value)| (&**name, &**value)).collect();
     let variables = [&variables[..], &provider.variables()?, &tls, &SMALL_FOLDERS].concat();
@@ -86,7 +86,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         by_command_line(&nodes[1], &token, report);
         login::check(&nodes[1], &token)?;
         by_http(&nodes[1], &token, report).await?;
-        by_thrift(&cluster.thrift_addresses()[1], &token, folder.path(), report)?;
+        by_thrift(&cluster.thrift_addresses()[1], &token, directory.path(), report)?;
         by_console(&cluster.admin_addresses()[1], &token, report).await?;
         let took = revoked(&nodes, &token, admin).await?;
         report.within("revoked_s", took, REVOCATION_MAX);
@@ -95,8 +95,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         at_an_edge(cluster, admin, &instances, report).await?;
         identity::handlers(&cli, &instances).await?;
         let administrator = Shown::Token(std::fs::read_to_string(admin)?.trim().to_owned());
-        let visit = Visit::new(&Ports::of(cluster, 0), administrator, &instances.served);
-        identity::client_certificate(&cli, &authorities.own, visit).await?;
+        let probe = Visit::new(&Ports::of(cluster, 0), administrator, &instances.served);
+        identity::client_certificate(&cli, &authorities.own, probe).await?;
         // Run these three concurrently, because each waits for a token or a certificate to expire.
         let certified = certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served);
         let certified = tokio::spawn(certified);
@@ -219,8 +219,8 @@ async fn by_http(node: &str, token: &str, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn by_thrift(address: &str, token: &str, folder: &Path, report: &mut Report) -> Result<()> {
-    let idl = folder.join("weft.thrift");
+fn by_thrift(address: &str, token: &str, directory: &Path, report: &mut Report) -> Result<()> {
+    let idl = directory.join("weft.thrift");
     std::fs::write(&idl, weft(&["thrift", "idl"])?).context("write the IDL")?;
     let idl = idl.to_str().context("the path is not UTF-8")?;
     let cli =
@@ -239,9 +239,9 @@ async fn by_console(node: &str, token: &str, report: &mut Report) -> Result<()> 
         let length = form.len();
         let head = format!("{host}\r\ncookie: {cookie}\r\nconnection: close\r\ncontent-length: {length}");
         stream.write_all(format!("{method} /console{path} HTTP/1.1\r\n{head}\r\n\r\n{form}").as_bytes()).await?;
-        let mut answer = String::new();
-        timeout(TIMEOUT, stream.read_to_string(&mut answer)).await.context("no response")??;
-        Ok(answer)
+        let mut response = String::new();
+        timeout(TIMEOUT, stream.read_to_string(&mut response)).await.context("no response")??;
+        Ok(response)
     };
     let signed = request("POST", "/sign-in", "", format!("token={token}")).await?;
     let cookie = signed.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
@@ -254,9 +254,9 @@ async fn by_console(node: &str, token: &str, report: &mut Report) -> Result<()> 
         ("POST", "/topics/orders/publish", cookie, "403", "may not publish to"),
     ] {
         let form = if method == "POST" { "data=x" } else { "" };
-        let answer = request(method, path, cookie, form.to_owned()).await?;
-        let is_expected = answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(part);
-        report.check(is_expected, || format!("{method} /console{path} is not {status} with {part:?}: {answer}"));
+        let response = request(method, path, cookie, form.to_owned()).await?;
+        let is_expected = response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(part);
+        report.check(is_expected, || format!("{method} /console{path} is not {status} with {part:?}: {response}"));
     }
     Ok(())
 }
@@ -281,7 +281,7 @@ async fn revoked/*=>revocation_delay*/(nodes: &[String], token: &str, admin: &st
 /// The audit topic records denials and changes, but no tokens. Not even an administrator can publish to it.
 async fn audited(cli: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Result<()> {
     let since = Instant::now();
-    let wanted = [
+    let expected = [
         r#""who":"cart","from":"127.0.0.1:"#,
         r#""what":"publish","on":"topic \"default/orders\"","outcome":"PERMISSION_DENIED""#,
         r#""what":"create token""#,
@@ -293,7 +293,7 @@ async fn audited(cli: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Resul
             cli(&["subscribe", "weft.audit", "--from", "earliest", "--until-end", "--raw"]).unwrap_or_default();
         let secret = token.rsplit('_').next().context("a token has a secret")?;
         ensure!(!events.contains(secret) && !events.contains("eyJ"), "a token is in the audit: {events}");
-        let missing: Vec<_> = wanted.iter().filter(|part| !events.contains(**part)).collect();
+        let missing: Vec<_> = expected.iter().filter(|part| !events.contains(**part)).collect();
         if missing.is_empty() {
             break;
         }

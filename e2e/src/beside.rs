@@ -48,11 +48,11 @@ async fn run(
     report: &mut Report,
 ) -> Result<()> {
     let Some(python) = find_python(report)? else { return Ok(()) };
-    let folder = TempDir::with_prefix(format!("weft-e2e-{name}-")).context("create a directory for the servers")?;
-    let check = async |cluster: &mut Cluster, report: &mut Report| check(&python, folder.path(), cluster, report).await;
+    let directory = TempDir::with_prefix(format!("weft-e2e-{name}-")).context("create a directory for the servers")?;
+    let check = async |cluster: &mut Cluster, report: &mut Report| check(&python, directory.path(), cluster, report).await;
     frame::on(start().await?, keep, report, check).await;
     if keep || !report.passed() {
-        eprintln!("the servers' records and logs are kept in {}", folder.keep().display());
+        eprintln!("the servers' records and logs are kept in {}", directory.keep().display());
     }
     Ok(())
 }

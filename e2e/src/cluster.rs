@@ -87,8 +87,8 @@ impl Cluster {
     }
 
     /// Like `start_with`, with these data directories for the first nodes.
-    pub async fn start_at(count: usize, variables: &[(&str, &str)], folders: &[PathBuf]) -> Result<Cluster> {
-        Cluster::start_as(count, variables, folders, &[], None).await
+    pub async fn start_at(count: usize, variables: &[(&str, &str)], directories: &[PathBuf]) -> Result<Cluster> {
+        Cluster::start_as(count, variables, directories, &[], None).await
     }
 
     /// Like `start_with`, with the `weft` of another version.
@@ -108,17 +108,17 @@ impl Cluster {
     async fn start_as(
         count: usize,
         variables: &[(&str, &str)],
-        folders: &[PathBuf],
+        directories: &[PathBuf],
         wrapper: &[&str],
         other: Option<&Path>,
     ) -> Result<Cluster> {
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let dir = TempDir::with_prefix("weft-e2e-").context("create a directory for the nodes")?;
-        let folders = folders.to_vec();
+        let directories = directories.to_vec();
         let other = other.map(Path::to_owned);
         let wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
         let mut cluster =
-            Cluster { nodes: Vec::new(), founders: count, dir, variables, folders, wrapper, other, relays: Vec::new() };
+            Cluster { nodes: Vec::new(), founders: count, dir, variables, folders: directories, wrapper, other, relays: Vec::new() };
         weft(&["ca", "init", "--dir", &cluster.ca()?])?;
         cluster.grow(count).await?;
         Ok(cluster)
@@ -180,7 +180,7 @@ impl Cluster {
         let expect = self.founders.to_string();
         let others = self.nodes.iter().enumerate().filter(|(other, node)| *other != index && !node.is_edge);
         let seeds: Vec<String> = others.map(|(_, node)| node.peer.clone()).collect();
-        let folder = self.folder(index);
+        let directory = self.folder(index);
         let node = &mut self.nodes[index];
         let log = OpenOptions::new().create(true).append(true).open(root.join(format!("{}.log", node.name)))?;
         let program = self.other.clone().map_or_else(binary, Ok)?;
@@ -193,7 +193,7 @@ impl Cluster {
             }
         };
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        command.args(["start", "--name", &node.name]).arg("--dir").arg(folder);
+        command.args(["start", "--name", &node.name]).arg("--dir").arg(directory);
         let relayed = self.relays.get(index);
         let peer_listen = relayed.map_or(&node.peer, |relayed| &relayed.listen);
         command.args(["--listen", &node.listen, "--peer-listen", peer_listen, "--admin-listen", &node.admin]);

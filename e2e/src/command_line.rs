@@ -89,8 +89,8 @@ fn until(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {
 /// Data from a JSON Lines file is printed byte for byte, for each way to choose the start position.
 fn events(node: &str) -> Result<()> {
     const DATA: [&str; 3] = [r#"{"b":1e400,"a":12345678901234567890123}"#, "[ 2,  1 ]", r#"{"bell":"\u0007"}"#];
-    let folder = TempDir::with_prefix("weft-e2e-events-").context("create a directory")?;
-    let file = folder.path().join("events.json");
+    let directory = TempDir::with_prefix("weft-e2e-events-").context("create a directory")?;
+    let file = directory.path().join("events.json");
     let lines: String = DATA.iter().map(|data| format!("{{\"key\": \"k\", \"data\": {data}}}\n")).collect();
     std::fs::write(&file, lines)?;
     let run = |words: &[&str]| weft(&[&["--server", node], words].concat());
@@ -102,9 +102,9 @@ fn events(node: &str) -> Result<()> {
         (&["--last", "1", "--raw"], &DATA[2..]),
         (&["--from", "1", "--format", "{data}"], &DATA[1..]),
     ];
-    for (flags, wanted) in cases {
+    for (flags, expected) in cases {
         let printed = run(&[&["subscribe", "printed", "--until-end"], flags].concat())?;
-        ensure!(printed.lines().eq(wanted.iter().copied()), "{flags:?} prints {printed:?}");
+        ensure!(printed.lines().eq(expected.iter().copied()), "{flags:?} prints {printed:?}");
     }
     Ok(())
 }
@@ -170,10 +170,10 @@ fn without_server() -> Result<()> {
 /// With `--tls`, the ports of `weft dev` accept only TLS, and a misconfigured client gets the remedy. Health probes
 /// need no TLS flags.
 fn dev_with_tls() -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-dev-").context("create a directory")?;
-    let kept = folder.path().join("data");
+    let directory = TempDir::with_prefix("weft-e2e-dev-").context("create a directory")?;
+    let kept = directory.path().join("data");
     let kept = kept.to_str().context("the path is not UTF-8")?;
-    let dev = Dev::start(folder.path(), &["--tls", "--dir", kept])?;
+    let dev = Dev::start(directory.path(), &["--tls", "--dir", kept])?;
     let node = format!("127.0.0.1:{}", dev.port);
     let ca = format!("{kept}/clients/ca.pem");
     weft(&["--server", &node, "--tls-ca", &ca, "topic", "create", "orders"])?;
@@ -197,9 +197,9 @@ fn dev_with_tls() -> Result<()> {
 
 /// `weft dev` removes its temporary directory when it exits.
 fn dev_ends_by(signal: Signal) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-dev-").context("create a directory")?;
-    let mut dev = Dev::start(folder.path(), &[])?;
-    ensure!(is_empty(folder.path())? == Some(false), "it has no temporary directory: look elsewhere");
+    let directory = TempDir::with_prefix("weft-e2e-dev-").context("create a directory")?;
+    let mut dev = Dev::start(directory.path(), &[])?;
+    ensure!(is_empty(directory.path())? == Some(false), "it has no temporary directory: look elsewhere");
     let pid = i32::try_from(dev.process.id()).ok().and_then(Pid::from_raw).context("its id")?;
     kill_process(pid, signal).context("send the signal")?;
     let began = Instant::now();
@@ -207,12 +207,12 @@ fn dev_ends_by(signal: Signal) -> Result<()> {
         ensure!(began.elapsed() < TIMEOUT, "it still runs after {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
-    ensure!(is_empty(folder.path())? == Some(true), "it leaves its temporary directory behind");
+    ensure!(is_empty(directory.path())? == Some(true), "it leaves its temporary directory behind");
     Ok(())
 }
 
-fn is_empty(folder: &Path) -> Result<Option<bool>> {
-    Ok(folder.exists().then(|| std::fs::read_dir(folder)).transpose()?.map(|mut entries| entries.next().is_none()))
+fn is_empty(directory: &Path) -> Result<Option<bool>> {
+    Ok(directory.exists().then(|| std::fs::read_dir(directory)).transpose()?.map(|mut entries| entries.next().is_none()))
 }
 
 /// A running single-node `weft dev`. Dropping it kills the process.

@@ -39,21 +39,21 @@ pub(crate) type Args = crate::frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    beside::python("console", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, cluster, report, args.how).await
+    beside::python("console", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, cluster, report, args.how).await
     })
     .await
 }
 
 async fn check(
     python: &Python,
-    folder: &Path,
+    directory: &Path,
     cluster: &mut Cluster,
     report: &mut Report,
     how: Option<Break>,
 ) -> Result<()> {
     let Some(chromium) = chromium(report)? else { return Ok(()) };
-    let server = python.server("a", folder, "")?;
+    let server = python.server("a", directory, "")?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
     fill(&client, &cluster.addresses()[0], &server.address).await?;
     // Keep an observer connected while the pages are visited.
@@ -125,7 +125,7 @@ pub(crate) fn chromium(report: &mut Report) -> Result<Option<PathBuf>> {
     };
     if let Some(name) = known.into_iter().find(starts) {
         let paths = std::env::var_os("PATH").unwrap_or_default();
-        let found = std::env::split_paths(&paths).map(|folder| folder.join(name)).find(|path| path.exists());
+        let found = std::env::split_paths(&paths).map(|directory| directory.join(name)).find(|path| path.exists());
         return found.context("where Chromium is").map(Some);
     }
     if !in_ci() {

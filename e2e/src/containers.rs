@@ -53,11 +53,11 @@ pub(crate) async fn run(args: Args) -> Report {
 
 async fn check(args: &Args, report: &mut Report) -> Result<()> {
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
-    let folder = TempDir::with_prefix("weft-e2e-containers-").context("create a directory for the servers")?;
+    let directory = TempDir::with_prefix("weft-e2e-containers-").context("create a directory for the servers")?;
     let containers = Containers::create(&args.image)?;
-    let checked = containers.check(&python, folder.path(), args.frame.how.is_some(), report).await;
+    let checked = containers.check(&python, directory.path(), args.frame.how.is_some(), report).await;
     if args.frame.keep || checked.is_err() || !report.passed() {
-        eprintln!("the servers' records are kept in {}, the nodes' logs in {}", folder.keep().display(), containers.logs()?);
+        eprintln!("the servers' records are kept in {}, the nodes' logs in {}", directory.keep().display(), containers.logs()?);
     }
     match args.frame.keep {
         true => std::mem::forget(containers),
@@ -90,7 +90,7 @@ impl Containers {
         Ok(containers)
     }
 
-    async fn check(&self, python: &Python, folder: &Path, abrupt: bool, report: &mut Report) -> Result<()> {
+    async fn check(&self, python: &Python, directory: &Path, abrupt: bool, report: &mut Report) -> Result<()> {
         let began = Instant::now();
         let mut issue = vec!["run", "--rm", "--network", "none"];
         let authority = self.volume("authority", "/var/lib/weft");
@@ -114,7 +114,7 @@ impl Containers {
         });
         report.figure("idle_memory_mib", idle);
 
-        quiet::under_load(python, folder, &self.host, &self.addresses, report, async |report: &mut Report| {
+        quiet::under_load(python, directory, &self.host, &self.addresses, report, async |report: &mut Report| {
             let mut stops = Vec::new();
             for (node, name) in NODES.iter().enumerate() {
                 let began = Instant::now();

@@ -26,13 +26,13 @@ pub(crate) type Args = crate::frame::Args<Break>;
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let start = || Cluster::start_with(3, &beside::STOPS_LATE);
-    beside::python_on(start, "drain", args.how, args.keep, async |python, folder, cluster, report| {
+    beside::python_on(start, "drain", args.how, args.keep, async |python, directory, cluster, report| {
         let nodes = cluster.addresses();
         let restarts = async |report: &mut Report| {
             report.figure("stop_s", restart(args.how.is_some(), cluster).await?);
             Ok(())
         };
-        under_load(python, folder, "127.0.0.1", &nodes, report, restarts).await
+        under_load(python, directory, "127.0.0.1", &nodes, report, restarts).await
     })
     .await
 }

@@ -73,8 +73,8 @@ async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
             }
         }
     }
-    let folders: Vec<PathBuf> = disks.iter().map(|disk| disk.folder.path().join("data")).collect();
-    let cluster = Cluster::start_at(3, &SETTINGS, &folders).await?;
+    let directories: Vec<PathBuf> = disks.iter().map(|disk| disk.folder.path().join("data")).collect();
+    let cluster = Cluster::start_at(3, &SETTINGS, &directories).await?;
     // The nodes are stopped when this returns, before their disks are unmounted.
     let check = async |cluster: &mut Cluster, report: &mut Report| check(&disks, args.how, cluster, report).await;
     frame::on(cluster, args.keep, report, check).await;
@@ -232,7 +232,7 @@ struct Load {
 
 impl Load {
     async fn start(client: &Client) -> Result<Load> {
-        let going = Arc::new(AtomicBool::new(true));
+        let running = Arc::new(AtomicBool::new(true));
         let acked = Arc::new(AtomicU64::new(0));
         let producer = client.producer(TOPIC).linger(Duration::from_millis(5)).timeout(WAITS_MAX);
         let producer = producer.open().await.context("open a producer")?;
@@ -248,12 +248,12 @@ impl Load {
             }
         });
         let publishing = tokio::spawn({
-            let going = going.clone();
+            let running = running.clone();
             let producer = producer.clone();
             async move {
                 let mut number = 0_u64;
                 let mut due = tokio::time::Instant::now();
-                while going.load(Ordering::Relaxed) {
+                while running.load(Ordering::Relaxed) {
                     let event = weft_sdk::event((number % 100).to_string(), vec![b'x'; EVENT_BYTES]);
                     producer.push(event).await.context("publish")?;
                     number += 1;
@@ -263,7 +263,7 @@ impl Load {
                 Ok(())
             }
         });
-        Ok(Load { going, acked, producer, publishing, consuming })
+        Ok(Load { going: running, acked, producer, publishing, consuming })
     }
 
     fn confirmed(&self) -> u64 {
@@ -299,10 +299,10 @@ struct Disk {
 impl Disk {
     /// Returns `None` if this process may not mount.
     fn mount() -> Result<Option<Disk>> {
-        let folder = TempDir::with_prefix("weft-e2e-disk-").context("create a directory for a disk")?;
+        let directory = TempDir::with_prefix("weft-e2e-disk-").context("create a directory for a disk")?;
         let size = format!("size={DISK_BYTES}");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder.path()).output();
-        Ok(mounted.is_ok_and(|output| output.status.success()).then_some(Disk { folder }))
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(directory.path()).output();
+        Ok(mounted.is_ok_and(|output| output.status.success()).then_some(Disk { folder: directory }))
     }
 
     /// Takes all free space and returns the file that holds it. It allocates once, so that the ballast that the node

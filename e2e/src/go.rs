@@ -29,7 +29,7 @@ impl Source {
 /// Returns the cache directory for the programs.
 pub(crate) fn cache() -> Result<PathBuf> {
     let caches = match std::env::var_os("XDG_CACHE_HOME") {
-        Some(folder) => PathBuf::from(folder),
+        Some(directory) => PathBuf::from(directory),
         None => PathBuf::from(std::env::var_os("HOME").context("HOME is not set")?).join(".cache"),
     };
     Ok(caches.join("weft-e2e"))
@@ -46,12 +46,12 @@ pub(crate) fn build(program: &Path, source: impl FnOnce() -> Result<Source>) -> 
     }
     let name = program.file_name().and_then(|name| name.to_str()).context("a program has a name")?;
     eprintln!("building {name} from its Go module; that takes minutes, once");
-    let folder = cache()?.join("build").join(name);
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    let directory = cache()?.join("build").join(name);
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let Source { module, package, linked } = source()?;
-    fs::write(folder.join("go.mod"), format!("module weft.dev/e2e/{name}\n\n{module}"))?;
+    fs::write(directory.join("go.mod"), format!("module weft.dev/e2e/{name}\n\n{module}"))?;
     let mut command = Command::new("go");
-    command.current_dir(&folder).env("GOFLAGS", "-mod=mod");
+    command.current_dir(&directory).env("GOFLAGS", "-mod=mod");
     // Rename at the end, so that an interrupted build leaves no partial program.
     let fresh = program.with_extension("new");
     command.args(["build", "-trimpath", &format!("-ldflags=-s -w {linked}"), "-o"]).arg(&fresh).arg(&package);

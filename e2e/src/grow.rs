@@ -26,10 +26,10 @@ pub(crate) type Args = crate::frame::Args<Break>;
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let start = || Cluster::start_with(3, &beside::STOPS_LATE);
-    beside::python_on(start, "grow", args.how, args.keep, async |python, folder, cluster, report| {
+    beside::python_on(start, "grow", args.how, args.keep, async |python, directory, cluster, report| {
         let nodes = cluster.addresses();
         let changes = async |report: &mut Report| change(args.how.is_some(), cluster, report).await;
-        under_load(python, folder, "127.0.0.1", &nodes, report, changes).await
+        under_load(python, directory, "127.0.0.1", &nodes, report, changes).await
     })
     .await
 }

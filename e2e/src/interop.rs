@@ -38,15 +38,15 @@ pub(crate) async fn run(args: Args) -> Report {
             return report;
         }
     };
-    beside::python("interop", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &programs, &fault, cluster, report)
+    beside::python("interop", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, &programs, &fault, cluster, report)
     })
     .await
 }
 
 fn check(
     python: &Python,
-    folder: &Path,
+    directory: &Path,
     programs: &Path,
     fault: &str,
     cluster: &Cluster,
@@ -54,9 +54,9 @@ fn check(
 ) -> Result<()> {
     let weft = binary()?;
     let nodes = cluster.addresses().join(",");
-    let [weft, programs, folder] = [&weft, programs, folder].map(|path| path.to_str().context("a plain name"));
+    let [weft, programs, directory] = [&weft, programs, directory].map(|path| path.to_str().context("the path is not UTF-8"));
     let arguments =
-        ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", fault];
+        ["--weft", weft?, "--programs", programs?, "--folder", directory?, "--nodes", &nodes, "--spoil", fault];
     let cases: Vec<Case> = python.program("interop.py", &arguments)?.lines()?;
     report.check(cases.len() >= CASES_MIN, || format!("{} cases ran, not at least {CASES_MIN}", cases.len()));
     // Each suite reports its score. Proxies that are not installed report nothing.
@@ -70,7 +70,7 @@ fn check(
 /// Builds the suites' programs if necessary, and returns their directory.
 fn programs() -> Result<PathBuf> {
     let versions = [H2SPEC, GRPC, CONFORMANCE].map(|module| module.rsplit(' ').next().unwrap_or_default());
-    let folder = go::cache()?.join(format!("interop-{}", versions.join("-")));
+    let directory = go::cache()?.join(format!("interop-{}", versions.join("-")));
     for (name, module, package) in [
         ("h2spec", H2SPEC, "github.com/summerwind/h2spec/cmd/h2spec"),
         ("interop-client", GRPC, "google.golang.org/grpc/interop/client"),
@@ -78,7 +78,7 @@ fn programs() -> Result<PathBuf> {
         ("conformance", CONFORMANCE, "connectrpc.com/conformance/cmd/connectconformance"),
         ("conformance-server", CONFORMANCE, "connectrpc.com/conformance/cmd/grpcserver"),
     ] {
-        go::build(&folder.join(name), || Ok(Source::of(module, package)))?;
+        go::build(&directory.join(name), || Ok(Source::of(module, package)))?;
     }
-    Ok(folder)
+    Ok(directory)
 }

@@ -29,15 +29,15 @@ pub(crate) type Args = crate::frame::Args<Break>;
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let fault = args.spoil();
-    beside::python("json", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &fault, cluster, report).await
+    beside::python("json", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, folder: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let server = python.server("json", folder, fault)?;
+    let server = python.server("json", directory, fault)?;
     // The instance's home is node 2, and the client connects to node 1.
     weft(&["--server", &nodes[1], "service", "register", SERVICE, "--address", &server.address, "--check", "grpc"])?;
     callable(&nodes, SERVICE, 1).await?;

@@ -351,7 +351,8 @@ impl<'a> Cluster<'a> {
                 self.part(vec![self.addresses[one]], vec![self.addresses[other]], lasts);
             }
             Fault::OneWay { from, lasts } => {
-                let (from, to) = (vec![self.addresses[from]], self.others(&[from], false));
+                let to = self.others(&[from], false);
+                let from = vec![self.addresses[from]];
                 self.network.block(&self.sim, &from, &to);
                 self.later(lasts, Due::Unblock(from, to));
             }

@@ -34,10 +34,10 @@ pub(super) struct Authorities {
 }
 
 impl Authorities {
-    pub(super) fn make(folder: &Path) -> Result<Authorities> {
-        let folder = folder.to_str().context("the path is not UTF-8")?;
-        let own = format!("{folder}/clients");
-        let foreign = format!("{folder}/foreign");
+    pub(super) fn make(directory: &Path) -> Result<Authorities> {
+        let directory = directory.to_str().context("the path is not UTF-8")?;
+        let own = format!("{directory}/clients");
+        let foreign = format!("{directory}/foreign");
         for dir in [&own, &foreign] {
             weft(&["ca", "init", "--dir", dir, "--for-clients"])?;
         }
@@ -75,8 +75,8 @@ impl Clients {
     }
 
     /// Returns a certificate from the CA in `directory`, valid from `from_s` to `until_s` seconds after `now_s`.
-    fn showing/*=>certificate*/(&self, folder: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Shown> {
-        let read = |file: &str| std::fs::read_to_string(format!("{folder}/{file}"));
+    fn showing/*=>certificate*/(&self, directory: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Shown> {
+        let read = |file: &str| std::fs::read_to_string(format!("{directory}/{file}"));
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
         let at = |after_s: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((self.now_s + after_s) as u64);
         let key = KeyPair::generate()?;
@@ -107,18 +107,18 @@ pub(super) async fn check(
     let good = (-HOUR_S, HOUR_S);
     let (mut table, took) = expires(&clients, &own, &ports, &served).await?;
 
-    let but_metrics = |door: &Door, why: &Outcome| if door.name == METRICS.name { Outcome::In } else { why.clone() };
-    for (heading, name, wanted) in [
+    let but_metrics = |operation: &Door, why: &Outcome| if operation.name == METRICS.name { Outcome::In } else { why.clone() };
+    for (heading, name, expected) in [
         ("good", HOLDER, Outcome::In),
         ("no role", "spiffe://shop.example/till", DENIED),
         ("as a node", "node:n1", UNKNOWN),
     ] {
         let shown = clients.showing(&own, name, good)?;
-        table.at_first(heading, |door| (shown.clone(), but_metrics(door, &wanted))).await;
+        table.at_first(heading, |operation| (shown.clone(), but_metrics(operation, &expected))).await;
     }
 
     use AlertDescription::{CertificateExpired, CertificateRequired, DecryptError};
-    for (heading, shown, wanted) in [
+    for (heading, shown, expected) in [
         ("none", Shown::Certificate(Arc::new(clients.builder()?.with_no_client_auth())), CertificateRequired),
         ("expired", clients.showing(&own, HOLDER, (-2 * HOUR_S, -HOUR_S))?, CertificateExpired),
         ("not valid yet", clients.showing(&own, HOLDER, (HOUR_S, 2 * HOUR_S))?, CertificateExpired),
@@ -127,7 +127,7 @@ pub(super) async fn check(
     ] {
         for address in [&ports.client, &ports.thrift, &ports.kafka, &ports.admin] {
             let received = alert(Visit::new(&ports, shown.clone(), &served), address).await?;
-            ensure!(received == wanted, "{address} sends {received:?} to a certificate that is {heading}");
+            ensure!(received == expected, "{address} sends {received:?} to a certificate that is {heading}");
         }
         table.at_first(heading, |_| (shown.clone(), Outcome::Ended)).await;
     }
@@ -154,8 +154,8 @@ async fn expires(clients: &Clients, own: &str, ports: &Ports, served: &Served) -
 
 /// Returns the alert with which a listener rejects a handshake. In TLS 1.3 the client reads it only after its own
 /// handshake has finished.
-async fn alert(visit: Visit, address: &str) -> Result<AlertDescription> {
-    let mut io = visit.connect(address).await?;
+async fn alert(probe: Visit, address: &str) -> Result<AlertDescription> {
+    let mut io = probe.connect(address).await?;
     let read = timeout(TIMEOUT, io.read_u8()).await.with_context(|| format!("{address} accepts a bad certificate"))?;
     match read.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref()) {
         Some(rustls::Error::AlertReceived(alert)) => Ok(*alert),

@@ -39,8 +39,8 @@ pub(super) struct Door/*=>Operation*/ {
     pub(super) visit/*=>run*/: Visiting,
 }
 
-const fn door/*=>operation*/(name: &'static str, needs: Permission, visit: Visiting) -> Door {
-    Door { name, needs, visit }
+const fn door/*=>operation*/(name: &'static str, needs: Permission, probe: Visiting) -> Door {
+    Door { name, needs, visit: probe }
 }
 
 /// The operations of the client, Thrift and Kafka ports.
@@ -89,34 +89,34 @@ pub(super) const CONSOLE: [Door; 2] = [
 /// The admin port's operation that needs no role.
 pub(super) const METRICS: Door = door("metrics", Unspecified, |visit| Box::pin(browse(visit, "GET", "/metrics", "")));
 
-async fn grpc_publish(visit: Visit) -> Result<()> {
-    let grpc = visit.grpc().await?;
+async fn grpc_publish(probe: Visit) -> Result<()> {
+    let grpc = probe.grpc().await?;
     loop {
         let request = v1::PublishRequest { topic: WRITTEN.into(), events: vec![event("k", "v")], ..Default::default() };
-        let mut answer: v1::PublishResponse = grpc.unary("weft.v1.Events/Publish", request).await?;
+        let mut response: v1::PublishResponse = grpc.unary("weft.v1.Events/Publish", request).await?;
         if let publish_result::Result::Error(error) =
-            answer.results.pop().and_then(|it| it.result).context("a result")?
+            response.results.pop().and_then(|it| it.result).context("a result")?
         {
             bail!(Outcome::Refused(error.code()));
         }
-        visit.is_in();
+        probe.is_in();
         sleep(EVERY).await;
     }
 }
 
-async fn grpc_publish_stream(visit: Visit) -> Result<()> {
+async fn grpc_publish_stream(probe: Visit) -> Result<()> {
     use publish_stream_request::Frame;
     let frame = |frame| v1::PublishStreamRequest { frame: Some(frame) };
     let events = |id| frame(Frame::Events(v1::PublishEvents { first_request_id: id, events: vec![event("k", "v")] }));
     let open = frame(Frame::Open(v1::PublishOpen { topic: WRITTEN.into(), ..Default::default() }));
-    let mut call = visit.grpc().await?.begin("weft.v1.Events/PublishStream", &[open, events(1)], false).await?;
+    let mut call = probe.grpc().await?.begin("weft.v1.Events/PublishStream", &[open, events(1)], false).await?;
     let mut sent = 1;
-    while let Some(v1::PublishStreamResponse { answers, .. }) = call.next().await? {
-        for answer in answers {
-            if let Some(publish_answer::Result::Error(error)) = answer.result {
+    while let Some(v1::PublishStreamResponse { answers: responses, .. }) = call.next().await? {
+        for response in responses {
+            if let Some(publish_answer::Result::Error(error)) = response.result {
                 bail!(Outcome::Refused(error.code()));
             }
-            visit.is_in();
+            probe.is_in();
             sleep(EVERY).await;
             sent += 1;
             call.send(&events(sent));
@@ -125,56 +125,56 @@ async fn grpc_publish_stream(visit: Visit) -> Result<()> {
     Ok(())
 }
 
-async fn grpc_get_key(visit: Visit) -> Result<()> {
-    let grpc = visit.grpc().await?;
+async fn grpc_get_key(probe: Visit) -> Result<()> {
+    let grpc = probe.grpc().await?;
     loop {
         let request = v1::GetKeyRequest { topic: KEYED.into(), key: "k".into(), ..Default::default() };
         let response: v1::GetKeyResponse = grpc.unary("weft.v1.Events/GetKey", request).await?;
         response.latest.context("the key's value")?;
-        visit.is_in();
+        probe.is_in();
         sleep(EVERY).await;
     }
 }
 
-async fn grpc_kafka_group(visit: Visit) -> Result<()> {
-    let grpc = visit.grpc().await?;
+async fn grpc_kafka_group(probe: Visit) -> Result<()> {
+    let grpc = probe.grpc().await?;
     let offsets = vec![v1::KafkaGroupOffset { topic: READ.into(), ..Default::default() }];
     let set = v1::SetKafkaGroupOffsetsRequest { name: "vault".into(), offsets, ..Default::default() };
     grpc.unary::<v1::SetKafkaGroupOffsetsResponse>("weft.v1.KafkaGroups/SetKafkaGroupOffsets", set).await?;
     loop {
         let describe = v1::DescribeKafkaGroupRequest { name: "vault".into(), ..Default::default() };
         grpc.unary::<v1::KafkaGroup>("weft.v1.KafkaGroups/DescribeKafkaGroup", describe).await?;
-        visit.is_in();
+        probe.is_in();
         sleep(EVERY).await;
     }
 }
 
-async fn grpc_subscribe(visit: Visit, group: &str) -> Result<()> {
+async fn grpc_subscribe(probe: Visit, group: &str) -> Result<()> {
     let open = v1::SubscribeOpen { topic: READ.into(), group: group.into(), credit: 100, ..Default::default() };
     let open = v1::SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
-    let mut call = visit.grpc().await?.begin("weft.v1.Events/Subscribe", &[open], false).await?;
+    let mut call = probe.grpc().await?.begin("weft.v1.Events/Subscribe", &[open], false).await?;
     while call.next::<v1::SubscribeResponse>().await?.is_some() {
-        visit.is_in();
+        probe.is_in();
     }
     Ok(())
 }
 
 /// Returns the instance of the gRPC service, which any role may look up.
-async fn grpc_instance(visit: &Visit) -> Result<v1::Instance> {
+async fn grpc_instance(probe: &Visit) -> Result<v1::Instance> {
     let request = v1::DescribeServiceRequest { service: GRPC.into(), ..Default::default() };
     let mut service: v1::ServiceDescription =
-        visit.grpc().await?.unary("weft.v1.Services/DescribeService", request).await?;
+        probe.grpc().await?.unary("weft.v1.Services/DescribeService", request).await?;
     service.instances.pop().context("the service has an instance")
 }
 
-async fn grpc_register(visit: Visit) -> Result<()> {
-    let grpc = visit.grpc().await?;
+async fn grpc_register(probe: Visit) -> Result<()> {
+    let grpc = probe.grpc().await?;
     let service = "vault.Leased".into();
-    let address = grpc_instance(&visit).await?.address;
+    let address = grpc_instance(&probe).await?.address;
     let request = v1::RegisterInstanceRequest { service, address, ttl_ms: 300_000, ..Default::default() };
     let v1::RegisterInstanceResponse { instance, .. } =
         grpc.unary("weft.v1.Services/RegisterInstance", request).await?;
-    visit.is_in();
+    probe.is_in();
     loop {
         let request = v1::RenewInstanceRequest { instance };
         grpc.unary::<v1::RenewInstanceResponse>("weft.v1.Services/RenewInstance", request).await?;
@@ -182,88 +182,88 @@ async fn grpc_register(visit: Visit) -> Result<()> {
     }
 }
 
-async fn grpc_watch(visit: Visit) -> Result<()> {
-    let mut call = visit.grpc().await?.begin("weft.v1.Cluster/WatchMembers", &[()], true).await?;
+async fn grpc_watch(probe: Visit) -> Result<()> {
+    let mut call = probe.grpc().await?.begin("weft.v1.Cluster/WatchMembers", &[()], true).await?;
     while call.next::<v1::WatchMembersResponse>().await?.is_some() {
-        visit.is_in();
+        probe.is_in();
     }
     Ok(())
 }
 
-async fn grpc_watch_slots(visit: Visit) -> Result<()> {
-    let request = v1::WatchSlotsRequest { instance: grpc_instance(&visit).await?.id, ..Default::default() };
-    let mut call = visit.grpc().await?.begin("weft.v1.Ownership/WatchSlots", &[request], true).await?;
+async fn grpc_watch_slots(probe: Visit) -> Result<()> {
+    let request = v1::WatchSlotsRequest { instance: grpc_instance(&probe).await?.id, ..Default::default() };
+    let mut call = probe.grpc().await?.begin("weft.v1.Ownership/WatchSlots", &[request], true).await?;
     while call.next::<v1::SlotsUpdate>().await?.is_some() {
-        visit.is_in();
+        probe.is_in();
     }
     Ok(())
 }
 
-async fn grpc_tap(visit: Visit) -> Result<()> {
+async fn grpc_tap(probe: Visit) -> Result<()> {
     let request = v1::TapServiceRequest { service: GRPC.into(), ..Default::default() };
-    let mut call = visit.grpc().await?.begin("weft.v1.Traffic/TapService", &[request], true).await?;
+    let mut call = probe.grpc().await?.begin("weft.v1.Traffic/TapService", &[request], true).await?;
     while call.next::<v1::TapBatch>().await?.is_some() {
-        visit.is_in();
+        probe.is_in();
     }
     Ok(())
 }
 
-async fn grpc_call(visit: Visit) -> Result<()> {
-    visit.grpc().await?.unary(&format!("{GRPC}/{}", mark(&visit)), ()).await
+async fn grpc_call(probe: Visit) -> Result<()> {
+    probe.grpc().await?.unary(&format!("{GRPC}/{}", mark(&probe)), ()).await
 }
 
-async fn web_call(visit: Visit) -> Result<()> {
-    let request = visit.request("POST", &format!("/{GRPC}/{}", mark(&visit)));
+async fn web_call(probe: Visit) -> Result<()> {
+    let request = probe.request("POST", &format!("/{GRPC}/{}", mark(&probe)));
     let request = request.header("content-type", "application/grpc-web+proto");
-    check_status(visit.http(&visit.ports.client).await?.begin(request, "\0\0\0\0\0").await?.headers())
+    check_status(probe.http(&probe.ports.client).await?.begin(request, "\0\0\0\0\0").await?.headers())
 }
 
 /// The method must exist in the service's descriptors, so the marker goes into the metadata.
-async fn json_call(visit: Visit) -> Result<()> {
-    let request = visit.request("POST", &format!("/v1/call/{GRPC}/Open?timeout=10m"));
-    let request = request.header("content-type", "application/json").header("visit", mark(&visit));
-    visit.http(&visit.ports.client).await?.ask(request, "{}").await
+async fn json_call(probe: Visit) -> Result<()> {
+    let request = probe.request("POST", &format!("/v1/call/{GRPC}/Open?timeout=10m"));
+    let request = request.header("content-type", "application/json").header("visit", mark(&probe));
+    probe.http(&probe.ports.client).await?.ask(request, "{}").await
 }
 
-async fn http_again/*=>http_repeat*/(visit: Visit, method: &str, path: &str, body: &'static str) -> Result<()> {
-    let mut http = visit.http(&visit.ports.client).await?;
+async fn http_again/*=>http_repeat*/(probe: Visit, method: &str, path: &str, body: &'static str) -> Result<()> {
+    let mut http = probe.http(&probe.ports.client).await?;
     loop {
-        http.ask(visit.request(method, path), body).await?;
-        visit.is_in();
+        http.ask(probe.request(method, path), body).await?;
+        probe.is_in();
         sleep(EVERY).await;
     }
 }
 
 /// The second request waits for longer than the check does, so only a revocation can end it.
-async fn http_poll(visit: Visit, path: &str) -> Result<()> {
-    let mut http = visit.http(&visit.ports.client).await?;
+async fn http_poll(probe: Visit, path: &str) -> Result<()> {
+    let mut http = probe.http(&probe.ports.client).await?;
     for wait in ["1ms", "10m"] {
-        http.ask(visit.request("GET", &format!("/v1/topics/{READ}/{path}?wait={wait}")), "").await?;
-        visit.is_in();
+        http.ask(probe.request("GET", &format!("/v1/topics/{READ}/{path}?wait={wait}")), "").await?;
+        probe.is_in();
     }
     bail!("the long poll returned early")
 }
 
-async fn server_sent(visit: Visit) -> Result<()> {
-    let request = visit.request("GET", &format!("/v1/topics/{READ}/events")).header("accept", "text/event-stream");
-    let mut answer = visit.http(&visit.ports.client).await?.begin(request, "").await?;
+async fn server_sent(probe: Visit) -> Result<()> {
+    let request = probe.request("GET", &format!("/v1/topics/{READ}/events")).header("accept", "text/event-stream");
+    let mut response = probe.http(&probe.ports.client).await?.begin(request, "").await?;
     let mut read = Vec::new();
-    visit.is_in();
-    while let Some(frame) = answer.frame().await {
+    probe.is_in();
+    while let Some(frame) = response.frame().await {
         read.extend(frame?.into_data().unwrap_or_default());
         check_text(&read)?;
     }
     Ok(())
 }
 
-async fn socket(visit: Visit, path: &str) -> Result<()> {
-    let request = visit.request("GET", &format!("/v1/topics/{READ}/{path}"));
+async fn socket(probe: Visit, path: &str) -> Result<()> {
+    let request = probe.request("GET", &format!("/v1/topics/{READ}/{path}"));
     let request = request.header("connection", "upgrade").header("upgrade", "websocket");
     let request = request.header("sec-websocket-version", "13").header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
-    let answer = visit.http(&visit.ports.client).await?.begin(request, "").await?;
-    let mut socket = TokioIo::new(hyper::upgrade::on(answer).await?);
+    let response = probe.http(&probe.ports.client).await?.begin(request, "").await?;
+    let mut socket = TokioIo::new(hyper::upgrade::on(response).await?);
     let mut read = Vec::new();
-    visit.is_in();
+    probe.is_in();
     // Server frames are not masked, so their text can be searched directly.
     while socket.read_buf(&mut read).await? > 0 {
         check_text(&read)?;
@@ -271,53 +271,53 @@ async fn socket(visit: Visit, path: &str) -> Result<()> {
     Ok(())
 }
 
-async fn http_call(visit: Visit) -> Result<()> {
-    let request = visit.request("GET", &format!("/vault/{}", mark(&visit))).header("weft-timeout", "10m");
-    visit.http(&visit.ports.client).await?.ask(request, "").await
+async fn http_call(probe: Visit) -> Result<()> {
+    let request = probe.request("GET", &format!("/vault/{}", mark(&probe))).header("weft-timeout", "10m");
+    probe.http(&probe.ports.client).await?.ask(request, "").await
 }
 
 fn text(text: &'static str) -> Tree {
     Tree::Bytes(text.into())
 }
 
-async fn thrift_publish(visit: Visit) -> Result<()> {
-    let mut thrift = visit.thrift().await?;
+async fn thrift_publish(probe: Visit) -> Result<()> {
+    let mut thrift = probe.thrift().await?;
     loop {
         thrift.call("Weft:publish", vec![(1, text(WRITTEN)), (2, Tree::Struct(vec![(2, text("v"))]))]).await?;
-        visit.is_in();
+        probe.is_in();
         sleep(EVERY).await;
     }
 }
 
 /// Like `http_poll`. `wait_field` is the field ID of `wait_ms` in the method's request.
-async fn thrift_poll(visit: Visit, method: &str, group: Option<&'static str>, wait_field: i16) -> Result<()> {
-    let mut thrift = visit.thrift().await?;
+async fn thrift_poll(probe: Visit, method: &str, group: Option<&'static str>, wait_field: i16) -> Result<()> {
+    let mut thrift = probe.thrift().await?;
     for wait_ms in [1, 300_000] {
         let mut request = vec![(1, text(READ)), (wait_field, Tree::I32(wait_ms))];
         request.extend(group.map(|group| (2, text(group))));
         thrift.call(method, vec![(1, Tree::Struct(request))]).await?;
-        visit.is_in();
+        probe.is_in();
     }
     bail!("the long poll returned early")
 }
 
-async fn thrift_call(visit: Visit) -> Result<()> {
-    visit.thrift().await?.call(&format!("{THRIFT}:{}", mark(&visit)), Vec::new()).await
+async fn thrift_call(probe: Visit) -> Result<()> {
+    probe.thrift().await?.call(&format!("{THRIFT}:{}", mark(&probe)), Vec::new()).await
 }
 
-async fn browse(visit: Visit, method: &str, path: &str, form: &'static str) -> Result<()> {
-    let mut http = visit.http(&visit.ports.admin).await?;
+async fn browse(probe: Visit, method: &str, path: &str, form: &'static str) -> Result<()> {
+    let mut http = probe.http(&probe.ports.admin).await?;
     loop {
-        match http.ask(visit.browse(method, path), form).await {
+        match http.ask(probe.browse(method, path), form).await {
             // A request that was in flight when its role was revoked is rejected at a later stage, with another status
             // than the next one.
             Err(error) if error.downcast_ref() == Some(&DENIED) => {
-                visit.http(&visit.ports.admin).await?.ask(visit.browse(method, path), form).await?;
+                probe.http(&probe.ports.admin).await?.ask(probe.browse(method, path), form).await?;
                 bail!("served again after a refusal");
             }
             result => result?,
         }
-        visit.is_in();
+        probe.is_in();
         sleep(EVERY).await;
     }
 }

@@ -34,17 +34,17 @@ const UNUSUAL_CALLS: [Door; 3] = [
 ];
 
 fn calls() -> Vec<Door> {
-    FOR_CLIENTS.into_iter().filter(|door| door.needs == Call).chain(UNUSUAL_CALLS).collect()
+    FOR_CLIENTS.into_iter().filter(|operation| operation.needs == Call).chain(UNUSUAL_CALLS).collect()
 }
 
 /// Every kind of call reaches its instance with the caller's principal and without forged headers. `access` is connected to `node`.
 pub(super) async fn principals(cluster: &Cluster, node: usize, access: &Access, instances: &Instances) -> Result<()> {
     let principal = format!("caller-at-{node}");
     let token = Shown::Token(holder(access, role(&principal, &[Call])).await?);
-    for door in calls() {
-        let visit = Visit::new(&Ports::of(cluster, node), token.clone(), &instances.served);
-        let _open = enter(door, visit.clone()).await.with_context(|| door.name)?;
-        instances.expect_principal(&mark(&visit), &principal).await.context(door.name)?;
+    for operation in calls() {
+        let probe = Visit::new(&Ports::of(cluster, node), token.clone(), &instances.served);
+        let _open = enter(operation, probe.clone()).await.with_context(|| operation.name)?;
+        instances.expect_principal(&mark(&probe), &principal).await.context(operation.name)?;
     }
     ensure!(instances.find(FORGED).is_none(), "a forged header reached an instance: {:?}", instances.find(FORGED));
     Ok(())
@@ -72,17 +72,17 @@ pub(super) async fn methods(ports: Ports, access: &Access, instances: &Instances
     table.at_first("other methods", |_| (others.clone(), DENIED)).await;
     table.end("methods", report);
 
-    let visit = Visit::new(&ports, others, &instances.served);
+    let probe = Visit::new(&ports, others, &instances.served);
     for path in ["../secret", "%2e%2e/secret", "..%2fsecret", "..;/secret", "..\\secret"] {
-        let request = visit.request("GET", &format!("/vault/public/{path}")).header("weft-timeout", "5s");
-        let outcome = Outcome::of(visit.http(&ports.client).await?.ask(request, "").await);
+        let request = probe.request("GET", &format!("/vault/public/{path}")).header("weft-timeout", "5s");
+        let outcome = Outcome::of(probe.http(&ports.client).await?.ask(request, "").await);
         report.check(outcome == DENIED, || format!("GET /vault/public/{path}: {outcome}"));
     }
     let empty_struct = [0];
     let call =
         |name: &str| Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 0 }.join(&empty_struct);
     let frame = [call(&format!("{THRIFT}:Close")), call("Open")].concat();
-    let outcome = timeout(TIMEOUT, visit.thrift().await?.send(frame)).await.map(Outcome::of);
+    let outcome = timeout(TIMEOUT, probe.thrift().await?.send(frame)).await.map(Outcome::of);
     let is_rejected = outcome == Ok(Outcome::Refused(ErrorCode::InvalidArgument));
     report.check(is_rejected, || format!("a second Thrift call inside a permitted one: {outcome:?}"));
     Ok(())
@@ -92,7 +92,7 @@ pub(super) async fn methods(ports: Ports, access: &Access, instances: &Instances
 pub(super) async fn client_certificate(
     weft: impl Fn(&[&str]) -> Result<String>,
     directory: &str,
-    visit: Visit,
+    probe: Visit,
 ) -> Result<()> {
     let file = |name: &str| format!("{directory}/{name}");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -133,7 +133,7 @@ pub(super) async fn client_certificate(
         &ca,
     ])?;
     let calling = async {
-        while visit.http(&visit.ports.client).await?.ask(visit.request("GET", "/mutual"), "").await.is_err() {
+        while probe.http(&probe.ports.client).await?.ask(probe.request("GET", "/mutual"), "").await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
         anyhow::Ok(())
@@ -142,15 +142,15 @@ pub(super) async fn client_certificate(
 }
 
 /// The client also names the principal's header as hop-by-hop, which must not remove the node's.
-async fn upgrade(visit: Visit) -> Result<()> {
-    let request = visit.request("GET", &format!("/vault/{}", mark(&visit)));
+async fn upgrade(probe: Visit) -> Result<()> {
+    let request = probe.request("GET", &format!("/vault/{}", mark(&probe)));
     let request = request.header("connection", "upgrade, weft-principal").header("upgrade", "websocket");
-    visit.http(&visit.ports.client).await?.ask(request, "").await
+    probe.http(&probe.ports.client).await?.ask(request, "").await
 }
 
 /// The marker is in the trailers, so the call counts as served only once they have arrived.
-async fn http_trailers(visit: Visit) -> Result<()> {
-    let headers = visit.request("POST", "/vault").body(())?.into_parts().0.headers;
+async fn http_trailers(probe: Visit) -> Result<()> {
+    let headers = probe.request("POST", "/vault").body(())?.into_parts().0.headers;
     let head: String =
         headers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.as_bytes().escape_ascii())).collect();
     let forged: String = FORGED_HEADERS.iter().map(|name| format!("{name}: {FORGED}\r\n")).collect();
@@ -158,9 +158,9 @@ async fn http_trailers(visit: Visit) -> Result<()> {
     let request = format!(
         "POST /vault HTTP/1.1\r\n{head}transfer-encoding: chunked\r\ntrailer: visit, {names}\r\n\r\n\
          1\r\nx\r\n0\r\n{forged}visit: {}\r\n\r\n",
-        mark(&visit)
+        mark(&probe)
     );
-    let mut stream = visit.connect(&visit.ports.client).await?;
+    let mut stream = probe.connect(&probe.ports.client).await?;
     stream.write_all(request.as_bytes()).await?;
     let mut status = [0; 12];
     stream.read_exact(&mut status).await?;
@@ -168,11 +168,11 @@ async fn http_trailers(visit: Visit) -> Result<()> {
     Ok(())
 }
 
-async fn grpc_trailers(visit: Visit) -> Result<()> {
+async fn grpc_trailers(probe: Visit) -> Result<()> {
     let mut trailers = HeaderMap::new();
     for name in FORGED_HEADERS {
         trailers.append(http::HeaderName::try_from(name)?, FORGED.parse()?);
     }
-    trailers.append("visit", mark(&visit).parse()?);
-    visit.grpc().await?.send_trailers(&format!("{GRPC}/Open"), trailers).await
+    trailers.append("visit", mark(&probe).parse()?);
+    probe.grpc().await?.send_trailers(&format!("{GRPC}/Open"), trailers).await
 }

@@ -17,8 +17,8 @@ pub(super) const THRIFT: &str = "Vault";
 const PROTO: &str = "syntax = \"proto3\"; package vault; message Key {} service Vault { rpc Open(Key) returns (Key); }";
 
 /// Returns the method name or path segment that identifies a probe's call.
-pub(super) fn mark(visit: &Visit) -> String {
-    format!("Visit{}x", visit.number)
+pub(super) fn mark(probe: &Visit) -> String {
+    format!("Visit{}x", probe.number)
 }
 
 /// The calls that the instances have received. Cheap to clone.
@@ -49,8 +49,8 @@ impl Instances {
             });
             cli(&[&["service", "register"], service, &["--address", &address, "--check", "tcp"]].concat())?;
         }
-        let folder = tempfile::tempdir()?;
-        let file = folder.path().join("vault.proto");
+        let directory = tempfile::tempdir()?;
+        let file = directory.path().join("vault.proto");
         std::fs::write(&file, PROTO)?;
         cli(&["service", "configure", GRPC, "--descriptors", &file.to_string_lossy()])?;
         Ok(instances)

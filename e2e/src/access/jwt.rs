@@ -26,8 +26,8 @@ pub(super) struct Provider {
 
 impl Provider {
     /// Creates a provider whose JWKS file is in this directory.
-    pub(super) fn new(folder: &Path) -> Result<Provider> {
-        let mut provider = Provider { file: folder.join("keys.json"), id: 1, key: pair(1)? };
+    pub(super) fn new(directory: &Path) -> Result<Provider> {
+        let mut provider = Provider { file: directory.join("keys.json"), id: 1, key: pair(1)? };
         provider.sign_with(1)?;
         Ok(provider)
     }

@@ -35,20 +35,20 @@ pub(super) enum KafkaRequest {
 }
 
 /// Repeats a request until the node denies it or closes the connection.
-pub(super) async fn repeat(visit: Visit, request: KafkaRequest) -> Result<()> {
+pub(super) async fn repeat(probe: Visit, request: KafkaRequest) -> Result<()> {
     let mut was_served = false;
-    let error = serve(&visit, request, &mut was_served).await.err().context("the requests ended without an error")?;
+    let error = serve(&probe, request, &mut was_served).await.err().context("the requests ended without an error")?;
     let is_denied = denial(&error).is_some();
     if !is_denied && !error.is::<std::io::Error>() {
         return Err(error);
     }
-    if was_served && matches!(visit.shown, Shown::Certificate(_)) {
+    if was_served && matches!(probe.shown, Shown::Certificate(_)) {
         bail!(Outcome::Ended);
     }
 
     // Most responses have no message, and Kafka's codes do not separate an unknown client from one without a role. A client
     // library learns the reason when it reconnects.
-    let Err(second) = reconnect(&visit).await else { bail!(if is_denied { DENIED } else { Outcome::Ended }) };
+    let Err(second) = reconnect(&probe).await else { bail!(if is_denied { DENIED } else { Outcome::Ended }) };
     match denial(&second) {
         Some(message) if message.contains("has no role") || message.contains("may not") => bail!(DENIED),
         Some(_) => bail!(UNKNOWN),
@@ -60,21 +60,21 @@ fn denial(error: &anyhow::Error) -> Option<&str> {
     error.downcast_ref::<KafkaError>().filter(|error| DENIALS.contains(&error.code)).map(|error| &*error.message)
 }
 
-async fn connect(visit: &Visit) -> Result<KafkaConnection> {
-    let mut connection = KafkaConnection::new(visit.connect(&visit.ports.kafka).await?);
-    if let Shown::Token(token) = &visit.shown {
+async fn connect(probe: &Visit) -> Result<KafkaConnection> {
+    let mut connection = KafkaConnection::new(probe.connect(&probe.ports.kafka).await?);
+    if let Shown::Token(token) = &probe.shown {
         connection.authenticate(token).await?;
     }
     Ok(connection)
 }
 
-async fn reconnect(visit: &Visit) -> Result<()> {
-    let response = connect(visit).await?.call(&FindCoordinatorRequest { key: GROUP.into(), key_type: 0 }).await?;
+async fn reconnect(probe: &Visit) -> Result<()> {
+    let response = connect(probe).await?.call(&FindCoordinatorRequest { key: GROUP.into(), key_type: 0 }).await?;
     KafkaError::check(response.error_code, response.error_message)
 }
 
-async fn serve(visit: &Visit, request: KafkaRequest, was_served: &mut bool) -> Result<()> {
-    let mut connection = connect(visit).await?;
+async fn serve(probe: &Visit, request: KafkaRequest, was_served: &mut bool) -> Result<()> {
+    let mut connection = connect(probe).await?;
     loop {
         match request {
             KafkaRequest::Produce => drop(connection.produce(WRITTEN, 0, WireBatch::of_value("v").encode()).await?),
@@ -86,7 +86,7 @@ async fn serve(visit: &Visit, request: KafkaRequest, was_served: &mut bool) -> R
             KafkaRequest::CreateTopic => validate_topic(&mut connection).await?,
         }
         *was_served = true;
-        visit.is_in();
+        probe.is_in();
         sleep(EVERY).await;
     }
 }

@@ -44,35 +44,35 @@ pub(super) async fn check(
     }
 
     let nobody = here.create_token("nobody", Vec::new(), None).await?.text;
-    table.at_first("no role", |door| (Shown::Token(nobody.clone()), without_role(door))).await;
-    let lacking = |door: &Door| if door.needs == Unspecified { Outcome::In } else { DENIED };
+    table.at_first("no role", |operation| (Shown::Token(nobody.clone()), without_role(operation))).await;
+    let lacking = |operation: &Door| if operation.needs == Unspecified { Outcome::In } else { DENIED };
     let others = vec!["other*".to_owned()];
     let named = Role { topics: others.clone(), services: others.clone(), ..role("named", &ALL) };
     for (heading, role) in
         [("other names", named), ("other namespace", Role { namespaces: others, ..role("far", &ALL) })]
     {
         let token = holder(here, role).await?;
-        table.at_first(heading, |door| (Shown::Token(token.clone()), lacking(door))).await;
+        table.at_first(heading, |operation| (Shown::Token(token.clone()), lacking(operation))).await;
     }
     let mut without = BTreeMap::new();
     for lacks in ALL.into_iter().chain([Unspecified]) {
         let rest: Vec<Permission> = ALL.into_iter().filter(|allowed| *allowed != lacks).collect();
         without.insert(lacks, holder(here, role(&format!("without-{}", lacks as i32), &rest)).await?);
     }
-    table.at_first("other rights", |door| (Shown::Token(without[&door.needs].clone()), lacking(door))).await;
+    table.at_first("other rights", |operation| (Shown::Token(without[&operation.needs].clone()), lacking(operation))).await;
 
     // A watch of the members ends without an error. Its client learns the reason when it reconnects.
-    let expected = |door: &Door, why: Outcome| if door.needs == Unspecified { Outcome::Ended } else { why };
+    let expected = |operation: &Door, why: Outcome| if operation.needs == Unspecified { Outcome::Ended } else { why };
     let id = good.split('_').nth(1).context("a token has an id")?;
     let revoke = async { Ok(elsewhere.revoke_token(id, false).await?) };
-    let took = table.later("revoked", Shown::Token(good.clone()), revoke, |door| expected(door, UNKNOWN)).await?;
+    let took = table.later("revoked", Shown::Token(good.clone()), revoke, |operation| expected(operation, UNKNOWN)).await?;
     report.within("all_revoked_s", took, REVOCATION_MAX);
     // The registry change that follows makes the node read its clock, so it notices the expiry.
     is_over.await;
     let leaver = Shown::Token(holder(here, role("leaver", &ALL)).await?);
     table.at_first("expired", |_| (Shown::Token(expired.clone()), UNKNOWN)).await;
     let take = async { Ok(elsewhere.revoke("leaver", "leaver").await?) };
-    let took = table.later("role taken", leaver, take, |door| expected(door, without_role(door))).await?;
+    let took = table.later("role taken", leaver, take, |operation| expected(operation, without_role(operation))).await?;
     report.within("role_taken_s", took, REVOCATION_MAX);
     table.end("tokens", report);
     report.check(!instances.has_token(), || "an instance was given its caller's token".to_owned());
@@ -84,9 +84,9 @@ pub(super) async fn check(
 pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instances: &Instances) -> Result<()> {
     let ports = Ports::of(cluster, index);
     let caller = Shown::Token(holder(here, role("caller", &[Call])).await?);
-    let calls = async |shown: &Shown, each: usize| -> Vec<Outcome> {
-        let doors = FOR_CLIENTS.into_iter().filter(|door| door.needs == Call).flat_map(|door| vec![door; each]);
-        let visits = doors.map(|door| enter(door, Visit::new(&ports, shown.clone(), &instances.served)));
+    let calls = async |credential: &Shown, each: usize| -> Vec<Outcome> {
+        let operations = FOR_CLIENTS.into_iter().filter(|operation| operation.needs == Call).flat_map(|operation| vec![operation; each]);
+        let visits = operations.map(|operation| enter(operation, Visit::new(&ports, credential.clone(), &instances.served)));
         join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::In)).collect()
     };
     let quota = Quota { namespace: "default".into(), ..Quota::default() };
@@ -96,7 +96,7 @@ pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instan
 
     let since = Instant::now();
     let outcomes = calls(&caller, 10).await;
-    let count = |wanted: Outcome| outcomes.iter().filter(|outcome| **outcome == wanted).count();
+    let count = |expected: Outcome| outcomes.iter().filter(|outcome| **outcome == expected).count();
     let served = count(Outcome::In);
     let over = count(Outcome::Refused(ErrorCode::Overloaded));
     // One second's quota may be used as a burst, and a call is charged only after it has begun.
@@ -113,8 +113,8 @@ pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instan
 }
 
 /// Returns the outcome for a client without a role. A console page shows the sign-in form instead of a denial.
-fn without_role(door: &Door) -> Outcome {
-    if door.name == CONSOLE[0].name { UNKNOWN } else { DENIED }
+fn without_role(operation: &Door) -> Outcome {
+    if operation.name == CONSOLE[0].name { UNKNOWN } else { DENIED }
 }
 
 /// Returns a role for all namespaces.

@@ -13,11 +13,11 @@ use super::visit::{Outcome, Ports, Served, Shown, Visit};
 use crate::report::Report;
 
 /// Runs a probe until it is served or rejected. If it is served, returns a future of its final outcome.
-pub(super) async fn enter/*=>start_probe*/(door: Door, visit: Visit) -> Result<BoxFuture<'static, Outcome>, Outcome> {
-    let mut inside = (door.visit)(visit.clone()).map(Outcome::of).boxed();
+pub(super) async fn enter/*=>start_probe*/(operation: Door, probe: Visit) -> Result<BoxFuture<'static, Outcome>, Outcome> {
+    let mut inside = (operation.visit)(probe.clone()).map(Outcome::of).boxed();
     tokio::select! {
         biased;
-        () = visit.served() => Ok(inside),
+        () = probe.served() => Ok(inside),
         outcome = timeout(TIMEOUT, &mut inside) => Err(outcome.unwrap_or(Outcome::Failed("no response".into()))),
     }
 }
@@ -33,19 +33,19 @@ pub(super) struct Table/*=>OutcomeTable*/ {
 }
 
 impl Table {
-    pub(super) fn new(doors: Vec<Door>, ports: Ports, served: Served) -> Table {
-        Table { doors, ports, served, columns: Vec::new(), wrong: Vec::new() }
+    pub(super) fn new(operations: Vec<Door>, ports: Ports, served: Served) -> Table {
+        Table { doors: operations, ports, served, columns: Vec::new(), wrong: Vec::new() }
     }
 
-    fn visit/*=>probe*/(&self, door: Door, shown: Shown) -> BoxFuture<'static, Result<BoxFuture<'static, Outcome>, Outcome>> {
-        enter(door, Visit::new(&self.ports, shown, &self.served)).boxed()
+    fn visit/*=>probe*/(&self, operation: Door, credential: Shown) -> BoxFuture<'static, Result<BoxFuture<'static, Outcome>, Outcome>> {
+        enter(operation, Visit::new(&self.ports, credential, &self.served)).boxed()
     }
 
     /// Adds a column of new connections. `of` returns each operation's credential and expected outcome.
     pub(super) async fn at_first/*=>check_initial*/(&mut self, heading: &'static str, of: impl Fn(&Door) -> (Shown, Outcome)) {
-        let visits: Vec<_> = self.doors.iter().map(|door| self.visit(*door, of(door).0)).collect();
+        let visits: Vec<_> = self.doors.iter().map(|operation| self.visit(*operation, of(operation).0)).collect();
         let outcomes = join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::In));
-        self.add(heading, outcomes.collect(), |door| of(door).1);
+        self.add(heading, outcomes.collect(), |operation| of(operation).1);
     }
 
     /// Adds a column of clients that are being served when `change` happens, and that it must cut off. Returns the time
@@ -53,20 +53,20 @@ impl Table {
     pub(super) async fn later/*=>check_after_change*/(
         &mut self,
         heading: &'static str,
-        shown: Shown,
+        credential: Shown,
         change: impl Future<Output = Result<()>>,
-        wanted: impl Fn(&Door) -> Outcome,
+        expected: impl Fn(&Door) -> Outcome,
     ) -> Result<Duration> {
-        let visits: Vec<_> = self.doors.iter().map(|door| self.visit(*door, shown.clone())).collect();
+        let visits: Vec<_> = self.doors.iter().map(|operation| self.visit(*operation, credential.clone())).collect();
         let ends: Vec<_> = join_all(visits).await.into_iter().map(end).collect();
         let (outcomes, changed) = tokio::join!(join_all(ends), change.map(|changed| changed.map(|()| Instant::now())));
-        self.add(heading, outcomes, wanted);
+        self.add(heading, outcomes, expected);
         Ok(changed?.elapsed())
     }
 
     fn add(&mut self, heading: &'static str, outcomes: Vec<Outcome>, wanted: impl Fn(&Door) -> Outcome) {
-        for (door, outcome) in self.doors.iter().zip(&outcomes).filter(|(door, outcome)| wanted(door) != **outcome) {
-            self.wrong.push(format!("{}, {heading}: {outcome}, not {}", door.name, wanted(door)));
+        for (operation, outcome) in self.doors.iter().zip(&outcomes).filter(|(operation, outcome)| wanted(operation) != **outcome) {
+            self.wrong.push(format!("{}, {heading}: {outcome}, not {}", operation.name, wanted(operation)));
         }
         self.columns.push((heading, outcomes));
     }
@@ -78,8 +78,8 @@ impl Table {
             eprintln!("{first:22}{}", cells.trim_end());
         };
         line(name, self.columns.iter().map(|(heading, _)| (*heading).to_owned()).collect());
-        for (row, door) in self.doors.iter().enumerate() {
-            line(door.name, self.columns.iter().map(|(_, outcomes)| outcomes[row].to_string()).collect());
+        for (row, operation) in self.doors.iter().enumerate() {
+            line(operation.name, self.columns.iter().map(|(_, outcomes)| outcomes[row].to_string()).collect());
         }
         report.figure(&format!("cases_of_{name}"), self.doors.len() * self.columns.len());
         self.wrong.into_iter().for_each(|wrong| report.fail(wrong));

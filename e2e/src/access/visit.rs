@@ -109,9 +109,9 @@ pub(super) struct Visit/*=>Probe*/ {
 }
 
 impl Visit {
-    pub(super) fn new(ports: &Ports, shown: Shown, served: &Served) -> Visit {
+    pub(super) fn new(ports: &Ports, credential: Shown, served: &Served) -> Visit {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        Visit { number: NEXT.fetch_add(1, Ordering::Relaxed), ports: ports.clone(), shown, served: served.clone() }
+        Visit { number: NEXT.fetch_add(1, Ordering::Relaxed), ports: ports.clone(), shown: credential, served: served.clone() }
     }
 
     /// Records that the node has served this probe.
@@ -197,15 +197,15 @@ impl Http {
     /// Sends a request and returns the response with its body unread. Fails on an error status.
     pub(super) async fn begin(&mut self, request: request::Builder, body: &'static str) -> Result<Response<Incoming>> {
         self.0.ready().await?;
-        let answer = self.0.send_request(request.body(body.into())?).await?;
-        let status = answer.status();
+        let response = self.0.send_request(request.body(body.into())?).await?;
+        let status = response.status();
         if let Some((code, ..)) = REFUSALS.iter().find(|(_, http, _)| status == *http) {
             bail!(Outcome::Refused(*code));
         }
         if status >= StatusCode::BAD_REQUEST {
-            bail!("{status}: {:?}", answer.collect().await?.to_bytes());
+            bail!("{status}: {:?}", response.collect().await?.to_bytes());
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Like `begin`, but also reads the whole body.
@@ -231,12 +231,12 @@ pub(super) struct Call {
 impl Grpc {
     /// Sends a call's first messages and waits for the response headers. `is_all` ends the request stream.
     pub(super) async fn begin(&self, method: &str, first: &[impl prost::Message], is_all: bool) -> Result<Call> {
-        let (answer, mut send) = self.open(method).await?;
+        let (response, mut send) = self.open(method).await?;
         // If the call is already rejected, the send fails and the response has the reason.
         let _ = send.send_data(first.iter().flat_map(framed).collect(), is_all);
-        let (head, answer) = answer.await?.into_parts();
+        let (head, response) = response.await?.into_parts();
         check_status(&head.headers)?;
-        Ok(Call { send, answer, read: BytesMut::new() })
+        Ok(Call { send, answer: response, read: BytesMut::new() })
     }
 
     /// Makes a call that has trailers and no message.
@@ -259,9 +259,9 @@ impl Grpc {
         request: impl prost::Message,
     ) -> Result<A> {
         let mut call = self.begin(method, &[request], true).await?;
-        let answer = call.next().await?.context("an answer")?;
+        let response = call.next().await?.context("no response")?;
         call.next::<A>().await?;
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -312,14 +312,14 @@ impl Thrift {
         self.io.flush().await?;
         let mut messages = Messages::new(Transport::Header, limits);
         let mut read = BytesMut::new();
-        let answer = loop {
+        let response = loop {
             match messages.next(&mut read) {
                 Err(wire::Error::Incomplete) if self.io.read_buf(&mut read).await? == 0 => bail!(Outcome::Ended),
                 Err(wire::Error::Incomplete) => {}
-                answer => break answer?.payload,
+                response => break response?.payload,
             }
         };
-        let (head, result) = Head::split(&answer)?;
+        let (head, result) = Head::split(&response)?;
         if head.kind == MessageType::Exception {
             let message = Exception::read(protocol, &result)?.message;
             let code = message.split(':').next().and_then(code_of);

@@ -68,8 +68,8 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
-    let location = folder.path().to_str().context("the path is not UTF-8")?;
+    let directory = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
+    let location = directory.path().to_str().context("the path is not UTF-8")?;
     let store = Store::start().await?;
     let moto = args.moto.then(|| Moto::start("burnt")).transpose()?;
     let real = moto.as_ref().map(|(_, endpoint)| endpoint);
@@ -81,7 +81,7 @@ async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) ->
     frame::on(Cluster::start(3).await?, args.frame.keep, report, old).await;
     let Some(was) = was else { return Ok(()) };
 
-    let object = largest(&folder.path().join("events"))?;
+    let object = largest(&directory.path().join("events"))?;
     flip(&object)?;
     if args.frame.how.is_none() {
         let found = weft(&["backup", "verify", "--from", location]).err().context("a flipped byte is not seen")?;
@@ -218,9 +218,9 @@ async fn restore(cluster: &mut Cluster, location: &str, store: &Endpoint, was: &
 
 /// A topic that deletes events once all groups have acked them must keep them for the group that is restored last.
 async fn restore_queue(cluster: &Cluster) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
+    let directory = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
     let nodes = cluster.addresses();
-    let location = folder.path().to_str().context("the path is not UTF-8")?;
+    let location = directory.path().to_str().context("the path is not UTF-8")?;
     let client = Client::connect(nodes.clone()).await?;
     let acked = Retention { acked: Some(true), ..Retention::default() };
     client.topics().create_kept("queue", 1, 0, Duration::ZERO, acked).await?;
@@ -300,15 +300,15 @@ impl Drop for Running {
 }
 
 /// Returns the largest file in a directory tree.
-fn largest(folder: &Path) -> Result<PathBuf> {
-    let mut folders = vec![folder.to_owned()];
+fn largest(directory: &Path) -> Result<PathBuf> {
+    let mut directories = vec![directory.to_owned()];
     let mut found: Option<(u64, PathBuf)> = None;
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).with_context(|| format!("read {}", folder.display()))? {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))? {
             let entry = entry?;
             let about = entry.metadata()?;
             if about.is_dir() {
-                folders.push(entry.path());
+                directories.push(entry.path());
             } else if found.as_ref().is_none_or(|(bytes, _)| about.len() > *bytes) {
                 found = Some((about.len(), entry.path()));
             }

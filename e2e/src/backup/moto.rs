@@ -15,11 +15,11 @@ pub(super) struct Moto(Child);
 impl Moto {
     /// Installs moto in the target directory if necessary, and starts it with this bucket.
     pub(super) fn start(bucket: &str) -> Result<(Moto, Endpoint)> {
-        let folder = in_target("e2e-moto")?;
+        let directory = in_target("e2e-moto")?;
         let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
-        let python = folder.join("bin/python");
+        let python = directory.join("bin/python");
         if !python.exists() {
-            run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+            run(Command::new("python3").args(["-m", "venv"]).arg(&directory))?;
         }
         let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", "-r"];
         run(Command::new(&python).args(pip).arg(programs.join("requirements-s3.txt")))?;

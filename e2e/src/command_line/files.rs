@@ -20,8 +20,8 @@ const CUT_BYTES: i64 = 8 << 20;
 
 /// An upload and a download each lose their connection, and resume at the next server address.
 pub(super) fn files(node: &str) -> Result<()> {
-    let folder = TempDir::with_prefix("weft-e2e-files-").context("create a directory")?;
-    let path = |name: &str| folder.path().join(name).to_str().map(str::to_owned).context("the path is not UTF-8");
+    let directory = TempDir::with_prefix("weft-e2e-files-").context("create a directory")?;
+    let path = |name: &str| directory.path().join(name).to_str().map(str::to_owned).context("the path is not UTF-8");
     let film = path("film.bin")?;
     let copy = path("copy.bin")?;
     let bytes: Vec<u8> =

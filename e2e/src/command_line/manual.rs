@@ -130,8 +130,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn all_have_a_page(folder: &Path) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn all_have_a_page(directory: &Path) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
             all_have_a_page(&path)?;
@@ -168,8 +168,8 @@ impl Page {
         if script.is_empty() {
             return Ok(());
         }
-        let folder = TempDir::with_prefix("weft-e2e-manual-").context("create a directory")?;
-        let home = folder.path();
+        let directory = TempDir::with_prefix("weft-e2e-manual-").context("create a directory")?;
+        let home = directory.path();
         let dev = Dev::start(home, self.flags)?;
         let node = format!("127.0.0.1:{}", dev.port);
         let admin = format!("127.0.0.1:{}", dev.port + 3);

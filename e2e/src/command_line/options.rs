@@ -15,8 +15,8 @@ use crate::faults::http2::{SERVICE, instance, register};
 /// A call that times out while its method runs is reported as possibly having taken effect.
 pub(super) async fn call_timeout(node: &str) -> Result<()> {
     let _registration = register(&[node.to_owned()], &instance(h2::server::Builder::new()).await?).await?;
-    let folder = TempDir::with_prefix("weft-e2e-call-").context("create a directory")?;
-    let file = folder.path().join("rude.proto");
+    let directory = TempDir::with_prefix("weft-e2e-call-").context("create a directory")?;
+    let file = directory.path().join("rude.proto");
     let proto = "syntax = 'proto3'; package faults; message Empty {} service Rude { rpc Deaf(Empty) returns (Empty); }";
     std::fs::write(&file, proto)?;
     let method = format!("{SERVICE}/Deaf");
@@ -65,8 +65,8 @@ pub(super) async fn members(node: &str) -> Result<()> {
 /// A certificate expires after the requested number of days.
 pub(super) fn certificate_days() -> Result<()> {
     const DAYS: u64 = 30;
-    let folder = TempDir::with_prefix("weft-e2e-ca-").context("create a directory")?;
-    let dir = folder.path().to_str().context("the path is not UTF-8")?;
+    let directory = TempDir::with_prefix("weft-e2e-ca-").context("create a directory")?;
+    let dir = directory.path().to_str().context("the path is not UTF-8")?;
     let end_s = || anyhow::Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + DAYS * 86_400);
     weft(&["ca", "init", "--dir", dir])?;
     let earliest = end_s()?;

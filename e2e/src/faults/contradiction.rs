@@ -20,9 +20,9 @@ pub(super) async fn check() -> Result<Value> {
     run(0, "topic create orders --partitions 1")?;
     cluster.terminate(0, TIMEOUT).await?;
     cluster.terminate(2, TIMEOUT).await?;
-    let folder = cluster.folder(2);
-    let copy = folder.with_extension("copy");
-    copy_folder(&folder, &copy)?;
+    let directory = cluster.folder(2);
+    let copy = directory.with_extension("copy");
+    copy_folder(&directory, &copy)?;
 
     // The history that is lost is the longer one.
     cluster.start_node(2)?;
@@ -35,10 +35,10 @@ pub(super) async fn check() -> Result<Value> {
 
     // With the current identity files, the copy looks as if it had been taken after the node's last start.
     for file in ["FORMAT", "FORMAT.copy"] {
-        fs::copy(folder.join(file), copy.join(file))?;
+        fs::copy(directory.join(file), copy.join(file))?;
     }
-    fs::remove_dir_all(&folder)?;
-    fs::rename(&copy, &folder)?;
+    fs::remove_dir_all(&directory)?;
+    fs::rename(&copy, &directory)?;
     cluster.start_node(0)?;
     cluster.start_node(2)?;
     eventually(async || run(0, "publish orders --data kept")).await?;

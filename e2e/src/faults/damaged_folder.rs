@@ -151,8 +151,8 @@ async fn healed_by(cluster: &mut Cluster, deadline: Instant) -> Result<()> {
 
 /// Applies the damage, and returns the number of files affected.
 fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Result<usize> {
-    let folder = cluster.folder(VICTIM);
-    let files = files_of(&folder, kind)?;
+    let directory = cluster.folder(VICTIM);
+    let files = files_of(&directory, kind)?;
     ensure!(!files.is_empty(), "there is no such file");
     let others = files_of(&cluster.folder(OTHER), kind)?;
     for (number, path) in files.iter().enumerate() {
@@ -168,7 +168,7 @@ fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Resul
             }
             Damage::Cut => bytes[..bytes.len() / 2].to_vec(),
             Damage::Zeroed => vec![0; bytes.len()],
-            Damage::Older => match fs::read(earlier.join(path.strip_prefix(&folder)?)) {
+            Damage::Older => match fs::read(earlier.join(path.strip_prefix(&directory)?)) {
                 Ok(bytes) => bytes,
                 // The file did not exist yet.
                 Err(_) => {
@@ -188,9 +188,9 @@ fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Resul
 }
 
 /// The files of a kind, oldest first where they have an order.
-fn files_of(folder: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
+fn files_of(directory: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    walk(folder, &mut files)?;
+    walk(directory, &mut files)?;
     let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let in_directory = |path: &Path, prefix: &str| {
         path.parent().and_then(Path::file_name).is_some_and(|parent| parent.to_string_lossy().starts_with(prefix))
@@ -213,8 +213,8 @@ fn files_of(folder: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn walk(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn walk(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() { walk(&path, files)? } else { files.push(path) }
     }

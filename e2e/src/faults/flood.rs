@@ -135,9 +135,9 @@ async fn ack_without_end(channel: Channel, group: String, answered: Arc<AtomicU6
     loop {
         let frames = std::iter::once(subscribe_request::Frame::Open(open.clone())).chain((1..).map(ack));
         let requests = stream::iter(frames.map(|frame| SubscribeRequest { frame: Some(frame) }));
-        let Ok(answers) = events.subscribe(requests).await else { continue };
-        let mut answers = answers.into_inner();
-        while let Ok(Some(_)) = answers.message().await {
+        let Ok(responses) = events.subscribe(requests).await else { continue };
+        let mut responses = responses.into_inner();
+        while let Ok(Some(_)) = responses.message().await {
             answered.fetch_add(1, Ordering::Relaxed);
         }
     }

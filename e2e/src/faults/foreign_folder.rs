@@ -24,20 +24,20 @@ pub(super) async fn check() -> Result<Value> {
     other.terminate(0, STOP_MAX).await?;
     let mut cluster = Cluster::start(3).await?;
     cluster.terminate(2, STOP_MAX).await?;
-    let folder = cluster.folder(2);
+    let directory = cluster.folder(2);
     let own = cluster.folder(2).with_extension("own");
-    fs::rename(&folder, &own)?;
-    copy_folder(&other.folder(0), &folder)?;
+    fs::rename(&directory, &own)?;
+    copy_folder(&other.folder(0), &directory)?;
     // The seeds respond only after the directory's own registry has had time to elect a leader.
     (0..2).try_for_each(|seed| cluster.signal(seed, Signal::STOP))?;
     cluster.start_node(2)?;
     let admin = cluster.admin_addresses()[2].clone();
     let probing = tokio::spawn(async move {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         loop {
-            answers.extend(readyz(&admin).await.ok().filter(|answer| answer.contains("200 OK")));
-            if !answers.is_empty() {
-                return answers;
+            responses.extend(readyz(&admin).await.ok().filter(|response| response.contains("200 OK")));
+            if !responses.is_empty() {
+                return responses;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -53,8 +53,8 @@ pub(super) async fn check() -> Result<Value> {
         log.lines().rev().find(|line| line.contains("NODE_REFUSED")).with_context(|| format!("no reason in {log}"))?;
     ensure!(error.contains("of another") && error.contains("empty one"), "it names no remedy: {error}");
 
-    fs::remove_dir_all(&folder)?;
-    fs::rename(&own, &folder)?;
+    fs::remove_dir_all(&directory)?;
+    fs::rename(&own, &directory)?;
     cluster.start_node(2)?;
     cluster.wait_healthy(HEALTHY_MAX).await.context("with its own data directory")?;
     Ok(json!({"refused": 1}))
@@ -63,7 +63,7 @@ pub(super) async fn check() -> Result<Value> {
 async fn readyz(admin: &str) -> Result<String> {
     let mut stream = TcpStream::connect(admin).await?;
     stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }

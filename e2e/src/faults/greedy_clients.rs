@@ -117,9 +117,9 @@ fn ack(request_id: u64, ranges: Vec<OffsetRange>) -> SubscribeRequest {
 async fn unread_acks(channel: Channel) -> Result<()> {
     let bad = |id| ack(id, vec![OffsetRange { partition: 999, ..OffsetRange::default() }]);
     let requests = stream::iter(std::iter::once(open("greedy", 1)).chain((1..=ACKS as u64).map(bad)));
-    let answers = EventsClient::new(channel).subscribe(requests.chain(stream::pending())).await?.into_inner();
+    let responses = EventsClient::new(channel).subscribe(requests.chain(stream::pending())).await?.into_inner();
     tokio::time::sleep(LASTS).await;
-    drop(answers);
+    drop(responses);
     Ok(())
 }
 
@@ -141,10 +141,10 @@ async fn stream_large_frames<M: Message>(
 async fn empty_ranges(channel: Channel) -> Result<()> {
     let frame = || ack(1, vec![OffsetRange::default(); EMPTY_ENTRIES]);
     let frames = move || vec![open("greedy", 1), frame(), frame()];
-    let mut answers = stream_large_frames(channel, "/weft.v1.Events/Subscribe", frames).await?;
+    let mut responses = stream_large_frames(channel, "/weft.v1.Events/Subscribe", frames).await?;
     let mut answered = 0;
     while answered < 2 {
-        let response = timeout(ANSWER_MAX, answers.message()).await.context("no response")??;
+        let response = timeout(ANSWER_MAX, responses.message()).await.context("no response")??;
         let response = SubscribeResponse::decode(response.context("the stream stays open")?)?;
         if let Some(subscribe_response::Frame::Ack(_)) = response.frame {
             answered += 1;
@@ -161,10 +161,10 @@ async fn empty_events(channel: Channel) -> Result<()> {
         let frames = [publish_stream_request::Frame::Open(open), publish_stream_request::Frame::Events(events)];
         Vec::from(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }))
     };
-    let mut answers = stream_large_frames(channel, "/weft.v1.Events/PublishStream", frames).await?;
+    let mut responses = stream_large_frames(channel, "/weft.v1.Events/PublishStream", frames).await?;
     let mut answered = 0;
     while answered < EMPTY_EVENTS_AWAITED {
-        let response = timeout(ANSWER_MAX, answers.message()).await.context("no response")??;
+        let response = timeout(ANSWER_MAX, responses.message()).await.context("no response")??;
         answered += PublishStreamResponse::decode(response.context("the stream stays open")?)?.answers.len();
     }
     Ok(())
@@ -183,8 +183,8 @@ async fn slow_consumers(channel: Channel) -> Result<()> {
         let mut client = client.clone();
         consumers.spawn(async move {
             let requests = stream::iter([open(&format!("slow-{number}"), 10_000)]).chain(stream::pending());
-            let mut answers = client.subscribe(requests).await?.into_inner();
-            while answers.message().await?.is_some() {
+            let mut responses = client.subscribe(requests).await?.into_inner();
+            while responses.message().await?.is_some() {
                 tokio::time::sleep(LASTS / 4).await;
             }
             anyhow::Ok(())

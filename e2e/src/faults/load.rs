@@ -36,9 +36,9 @@ impl Load {
     pub(crate) async fn start(nodes: Vec<String>, topic: &'static str, partitions: u32) -> Result<Load> {
         let client = Client::connect(nodes).await.context("connect")?;
         client.topics().create(topic, partitions).await.context("create the topic")?;
-        let going = Arc::new(AtomicBool::new(true));
-        let task = tokio::spawn(publish(client.clone(), topic, going.clone()));
-        Ok(Load { client, topic, going, task })
+        let running = Arc::new(AtomicBool::new(true));
+        let task = tokio::spawn(publish(client.clone(), topic, running.clone()));
+        Ok(Load { client, topic, going: running, task })
     }
 
     /// Stops publishing, and checks that every event with a receipt is stored exactly once.
@@ -62,12 +62,12 @@ impl Load {
     }
 }
 
-async fn publish(client: Client, topic: &str, going: Arc<AtomicBool>) -> Result<Published> {
+async fn publish(client: Client, topic: &str, running: Arc<AtomicBool>) -> Result<Published> {
     let producer = client.producer(topic).timeout(RECEIPT_MAX).open().await.context("open the producer")?;
     let mut events = 0_u64;
     let mut last = Instant::now();
     let mut longest_gap = Duration::ZERO;
-    while going.load(Ordering::Relaxed) {
+    while running.load(Ordering::Relaxed) {
         let sent = producer.send(weft_sdk::event(events.to_string(), events.to_string())).await.context("publish")?;
         sent.await.context("a receipt")?;
         events += 1;

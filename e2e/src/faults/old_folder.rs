@@ -21,10 +21,10 @@ const REFUSED_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start(3).await?;
-    let folder = cluster.folder(2);
-    let copy = folder.with_extension("copy");
+    let directory = cluster.folder(2);
+    let copy = directory.with_extension("copy");
     cluster.terminate(2, STOP_MAX).await?;
-    copy_folder(&folder, &copy)?;
+    copy_folder(&directory, &copy)?;
     cluster.start_node(2)?;
     cluster.wait_healthy(HEALTHY_MAX).await?;
     // Publish events that the old copy lacks.
@@ -33,8 +33,8 @@ pub(super) async fn check() -> Result<Value> {
     cluster.terminate(2, STOP_MAX).await?;
     cluster.kill(1)?;
     cluster.kill(0)?;
-    fs::remove_dir_all(&folder)?;
-    copy_folder(&copy, &folder)?;
+    fs::remove_dir_all(&directory)?;
+    copy_folder(&copy, &directory)?;
     // Starts without a peer raise the copy's generation above the original's.
     for _ in 0..3 {
         cluster.start_node(2)?;
@@ -46,7 +46,7 @@ pub(super) async fn check() -> Result<Value> {
     cluster.kill(0)?;
     is_rejected(&mut cluster).await.context("again, without a peer")?;
     cluster.start_node(0)?;
-    fs::remove_dir_all(&folder)?;
+    fs::remove_dir_all(&directory)?;
     cluster.start_node(2)?;
     cluster.start_node(1)?;
     cluster.wait_healthy(HEALTHY_MAX).await?;

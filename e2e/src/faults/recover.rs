@@ -27,8 +27,8 @@ async fn one_of_three() -> Result<Value> {
     publish(&client, 0).await?;
     // Wait until all three nodes have all events.
     cluster.wait_healthy(HEALTHY_MAX).await?;
-    let folder = |cluster: &Cluster, index| cluster.folder(index).display().to_string();
-    let left = folder(&cluster, 0);
+    let directory_of = |cluster: &Cluster, index| cluster.folder(index).display().to_string();
+    let left = directory_of(&cluster, 0);
     let runs = weft(&["recover", "--dir", &left]).err().context("the data directory of a running node is accepted")?;
     ensure!(runs.to_string().contains("is in use by a running node"), "{runs:#}");
     (0..3).try_for_each(|index| cluster.kill(index))?;
@@ -77,17 +77,17 @@ async fn two_of_five() -> Result<Value> {
     cluster.wait_healthy(HEALTHY_MAX).await?;
     (0..5).try_for_each(|index| cluster.kill(index))?;
     (2..5).try_for_each(|index| fs::remove_dir_all(cluster.folder(index)))?;
-    let folders = [0, 1].map(|index| cluster.folder(index).display().to_string());
+    let directories = [0, 1].map(|index| cluster.folder(index).display().to_string());
     let files = [0, 1].map(|index| cluster.folder(index).with_extension("json").display().to_string());
-    for (folder, file) in folders.iter().zip(&files) {
-        weft(&["recover", "--dir", folder, "--survey", file])?;
+    for (directory, file) in directories.iter().zip(&files) {
+        weft(&["recover", "--dir", directory, "--survey", file])?;
     }
     let other =
-        weft(&["recover", "--dir", &folders[0], "--with", &files[1]]).err().context("recovery ran without the node's own survey")?;
+        weft(&["recover", "--dir", &directories[0], "--with", &files[1]]).err().context("recovery ran without the node's own survey")?;
     ensure!(other.to_string().contains("none of the surveys is from this data directory"), "{other:#}");
     let mut reports = Vec::new();
-    for folder in &folders {
-        let output = weft(&["--json", "recover", "--dir", folder, "--with", &files[0], "--with", &files[1], "--yes"])?;
+    for directory in &directories {
+        let output = weft(&["--json", "recover", "--dir", directory, "--with", &files[0], "--with", &files[1], "--yes"])?;
         reports.push(serde_json::from_str::<Value>(output.lines().next().context("a report")?)?);
     }
     ensure!(reports[0]["new_cluster"] == reports[1]["new_cluster"], "the two make different clusters: {reports:?}");
@@ -108,9 +108,9 @@ async fn two_of_five() -> Result<Value> {
 }
 
 /// Returns the names and sizes of a directory's entries.
-fn listed(folder: &str) -> Result<Vec<String>> {
+fn listed(directory: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         found.push(format!("{} {}", entry.file_name().display(), entry.metadata()?.len()));
     }

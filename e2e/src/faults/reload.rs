@@ -14,8 +14,8 @@ use weft_e2e::cluster::Cluster;
 const SAID_MAX/*=>LOG_TIMEOUT*/: Duration = Duration::from_secs(60);
 
 pub(super) async fn check() -> Result<Value> {
-    let folder = TempDir::with_prefix("weft-e2e-reload-")?;
-    let file = folder.path().join("weft.toml");
+    let directory = TempDir::with_prefix("weft-e2e-reload-")?;
+    let file = directory.path().join("weft.toml");
     fs::write(&file, "[log]\nfilter = \"warn\"\n")?;
     let path = file.to_str().context("the path is not UTF-8")?;
     let cluster = Cluster::start_with(1, &[("WEFT_CONFIG", path)]).await?;

@@ -19,8 +19,8 @@ const ADDRESSES: [&str; 3] = ["127.0.0.2", "127.0.0.9", "127.0.0.10"];
 
 pub(super) async fn check() -> Result<Value> {
     let [closed, first, second] = ADDRESSES;
-    let folder = TempDir::with_prefix("weft-e2e-hosts-")?;
-    let hosts = folder.path().join("hosts");
+    let directory = TempDir::with_prefix("weft-e2e-hosts-")?;
+    let hosts = directory.path().join("hosts");
     let leads_to = |address: &str| fs::write(&hosts, format!("{closed} {NAME}\n{address} {NAME}\n"));
     leads_to(first)?;
     let bind = format!("mount --bind '{}' /etc/hosts && exec \"$0\" \"$@\"", hosts.display());

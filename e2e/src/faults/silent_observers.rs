@@ -99,9 +99,9 @@ async fn observe(node: &str) -> Result<(SendRequest<Empty<Bytes>>, Incoming)> {
     tokio::spawn(connection);
     let request = Request::get(format!("/v1/topics/{TOPIC}/events?from=earliest"));
     let request = request.header(HOST, "localhost").header(ACCEPT, "text/event-stream").body(Empty::new())?;
-    let answer = sender.send_request(request).await?;
-    ensure!(answer.status().is_success(), "the status is {}", answer.status());
-    Ok((sender, answer.into_body()))
+    let response = sender.send_request(request).await?;
+    ensure!(response.status().is_success(), "the status is {}", response.status());
+    Ok((sender, response.into_body()))
 }
 
 /// Reads until all events have arrived, and fails on a duplicate.

@@ -14,8 +14,8 @@ use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
 const SAID_MAX/*=>NOTIFY_TIMEOUT*/: Duration = Duration::from_secs(60);
 
 pub(super) async fn check() -> Result<Value> {
-    let folder = TempDir::with_prefix("weft-e2e-notify-")?;
-    let path = folder.path().join("socket");
+    let directory = TempDir::with_prefix("weft-e2e-notify-")?;
+    let path = directory.path().join("socket");
     let socket = UnixDatagram::bind(&path).context("listen as systemd does")?;
     let (sender, mut notifications) = mpsc::unbounded_channel();
     // Read continuously, because the socket buffers few messages and then blocks the sender.

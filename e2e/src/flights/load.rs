@@ -43,10 +43,10 @@ impl Load {
         }
         let producer = client.producer(TOPIC).linger(Duration::from_millis(5)).timeout(STEP_MAX);
         let producer = producer.open().await.context("open a producer")?;
-        let going = Arc::new(AtomicBool::new(true));
+        let running = Arc::new(AtomicBool::new(true));
         let gap_ms = Arc::new(AtomicU64::new(0));
-        let publishing = tokio::spawn(publish(producer.clone(), rows, going.clone(), gap_ms.clone()));
-        Ok(Load { client, producer, going, gap_ms, publishing, ledger, consumers })
+        let publishing = tokio::spawn(publish(producer.clone(), rows, running.clone(), gap_ms.clone()));
+        Ok(Load { client, producer, going: running, gap_ms, publishing, ledger, consumers })
     }
 
     /// The longest time without a new receipt since the last call.
@@ -97,13 +97,13 @@ impl Load {
     }
 }
 
-async fn publish(producer: Producer, rows: Vec<Row>, going: Arc<AtomicBool>, gap_ms: Arc<AtomicU64>) -> Result<usize> {
+async fn publish(producer: Producer, rows: Vec<Row>, running: Arc<AtomicBool>, gap_ms: Arc<AtomicU64>) -> Result<usize> {
     let mut given = 0;
     let mut due = tokio::time::Instant::now();
     let mut receipts = 0;
     let mut since = Instant::now();
     for row in rows {
-        if !going.load(Ordering::Relaxed) {
+        if !running.load(Ordering::Relaxed) {
             break;
         }
         let mut event = weft_sdk::event(row.key, row.line);

@@ -55,28 +55,28 @@ pub(crate) struct Noted/*=>ServerRecords*/ {
 
 impl Noted {
     /// Reads the records of all servers.
-    pub(crate) fn read(folder: &Path) -> Result<Noted> {
+    pub(crate) fn read(directory: &Path) -> Result<Noted> {
         #[derive(Deserialize)]
         struct Line {
             id: String,
             event: String,
         }
-        let mut noted = Noted { came: BTreeMap::new(), began: BTreeMap::new() };
-        for entry in fs::read_dir(folder)? {
+        let mut records = Noted { came: BTreeMap::new(), began: BTreeMap::new() };
+        for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let Some(server) = name.strip_prefix("calls-") else { continue };
             // A server that was killed may leave half a line.
             for line in fs::read_to_string(&path)?.lines().filter_map(|line| serde_json::from_str::<Line>(line).ok()) {
                 let servers = match line.event.as_str() {
-                    "came" => &mut noted.came,
-                    "began" => &mut noted.began,
+                    "came" => &mut records.came,
+                    "began" => &mut records.began,
                     _ => continue,
                 };
                 servers.entry(line.id).or_default().push(server.to_owned());
             }
         }
-        Ok(noted)
+        Ok(records)
     }
 
     fn began(&self, call: &Call) -> &[String] {
@@ -103,13 +103,13 @@ impl Noted {
 /// Checks the calls after an instance was killed. Only a call that reached it may fail, and only with an unknown
 /// outcome. A call in its socket buffer reached it without being recorded, so such failures are allowed around the
 /// kill, up to the number of calls in flight.
-pub(crate) fn check_instance_killed(calls: &[Call], noted: &Noted, killed_ms: u64, report: &mut Report) {
+pub(crate) fn check_instance_killed(calls: &[Call], records: &Noted, killed_ms: u64, report: &mut Report) {
     let mut unnoted = 0;
     for call in calls.iter().filter(|call| call.status != "OK") {
         let at_the_kill = (killed_ms..killed_ms + LOST_MS_MAX).contains(&call.at_ms);
-        let lost = noted.came(call).is_empty() && at_the_kill;
+        let lost = records.came(call).is_empty() && at_the_kill;
         unnoted += usize::from(lost);
-        report.check(lost || noted.came(call) == ["first"], || {
+        report.check(lost || records.came(call) == ["first"], || {
             format!("call {} failed ({} {}) and had not reached the dead instance", call.id, call.status, call.detail)
         });
         report.check(call.status == "UNKNOWN" && call.detail == "OUTCOME_UNKNOWN", || {

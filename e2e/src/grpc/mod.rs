@@ -39,32 +39,32 @@ pub(crate) type Args = crate::frame::Args<Break>;
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let fault = args.spoil();
-    beside::python("grpc", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &fault, cluster, report).await
+    beside::python("grpc", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, folder: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
-    let mut first = python.server("first", folder, fault)?;
+    let mut first = python.server("first", directory, fault)?;
     // The instances' home is node 2, and the clients start at node 1.
     register(&nodes[1], &first, "grpc")?;
     callable(&nodes, SERVICE, 1).await?;
-    conform(python, folder, &nodes, report)?;
+    conform(python, directory, &nodes, report)?;
 
-    let second = python.server("second", folder, fault)?;
+    let second = python.server("second", directory, fault)?;
     // This will be the only instance under load, so use a TCP check, which does not fail when it is busy.
     register(&nodes[1], &second, "tcp")?;
     callable(&nodes, SERVICE, 2).await?;
     let calls = under_load(load(python, &nodes[..1], "instance")?, || first.kill()).await?;
-    let noted = Noted::read(folder)?;
-    noted.check(&calls.0, report);
-    calls::check_instance_killed(&calls.0, &noted, calls.1, report);
+    let records = Noted::read(directory)?;
+    records.check(&calls.0, report);
+    calls::check_instance_killed(&calls.0, &records, calls.1, report);
 
     let calls = under_load(load(python, &nodes[..2], "node")?, || cluster.kill(0)).await?;
-    let noted = Noted::read(folder)?;
-    noted.check(&calls.0, report);
+    let records = Noted::read(directory)?;
+    records.check(&calls.0, report);
     calls::check_node_killed(&calls.0, calls.1, report);
     Ok(())
 }

@@ -145,8 +145,8 @@ impl KafkaConnection {
             let index = partition.partition_index;
             let (_, first) = offsets.iter().find(|(it, _)| *it == index).context("a partition was not requested")?;
             // A batch can begin before the requested offset.
-            let wanted = decode(partition.records.unwrap_or_default())?.into_iter().filter(|(it, _)| it >= first);
-            records.extend(wanted.map(|(offset, record)| (index, offset, record)));
+            let expected = decode(partition.records.unwrap_or_default())?.into_iter().filter(|(it, _)| it >= first);
+            records.extend(expected.map(|(offset, record)| (index, offset, record)));
         }
         Ok(records)
     }

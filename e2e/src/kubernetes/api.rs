@@ -41,7 +41,7 @@ impl Api {
     pub(super) async fn get(&self, path: &str) -> Result<Option<Value>> {
         match self.ask(Method::GET, path, None).await? {
             (404, _) => Ok(None),
-            answer => wanted(path, answer).map(Some),
+            response => wanted(path, response).map(Some),
         }
     }
 
@@ -58,7 +58,7 @@ impl Api {
     pub(super) async fn create(&self, path: &str, object: &Value) -> Result<()> {
         match self.ask(Method::POST, path, Some(object)).await? {
             (409, _) => Ok(()),
-            answer => wanted(path, answer).map(drop),
+            response => wanted(path, response).map(drop),
         }
     }
 
@@ -67,8 +67,8 @@ impl Api {
         match self.ask(Method::PATCH, path, Some(change)).await? {
             (404 | 409, _) => Ok(false),
             // The server validates a patch before it compares UIDs, so a stale UID appears as a validation error.
-            (422, answer) if answer["message"].as_str().is_some_and(|why| why.contains("metadata.uid")) => Ok(false),
-            answer => wanted(path, answer).map(|_| true),
+            (422, response) if response["message"].as_str().is_some_and(|why| why.contains("metadata.uid")) => Ok(false),
+            response => wanted(path, response).map(|_| true),
         }
     }
 
@@ -76,7 +76,7 @@ impl Api {
     pub(super) async fn delete(&self, path: &str, options: &Value) -> Result<()> {
         match self.ask(Method::DELETE, path, Some(options)).await? {
             (404 | 409, _) => Ok(()),
-            answer => wanted(path, answer).map(drop),
+            response => wanted(path, response).map(drop),
         }
     }
 
@@ -103,9 +103,9 @@ impl Api {
     }
 }
 
-fn wanted/*=>require_success*/(path: &str, (status, answer): (u16, Value)) -> Result<Value> {
+fn wanted/*=>require_success*/(path: &str, (status, response): (u16, Value)) -> Result<Value> {
     if status >= 300 {
-        bail!("{path}: {status} {}", answer["message"].as_str().unwrap_or_default());
+        bail!("{path}: {status} {}", response["message"].as_str().unwrap_or_default());
     }
-    Ok(answer)
+    Ok(response)
 }

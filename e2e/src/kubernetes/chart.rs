@@ -204,12 +204,12 @@ fn takes_what_is_right/*=>accepts_valid_values*/(render: Render<'_>, python: &Py
         (following, vec!["namespace: shop", "namespace: bank", "WEFT_KUBERNETES__NAMESPACES"]),
     ];
     let mut objects = 0;
-    for (values, wanted) in taken {
+    for (values, expected) in taken {
         let output = render(&values)?;
         let text = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         report.check(output.status.success(), || format!("{values} is refused: {stderr}"));
-        for part in wanted {
+        for part in expected {
             report.check(text.contains(part), || format!("{values} leads to no `{part}`"));
         }
         let (count, faults) = python.manifests(&text, KUBERNETES)?;
@@ -245,11 +245,11 @@ fn refuses_what_is_wrong/*=>rejects_invalid_values*/(render: Render<'_>, report:
         (json!({"certificates": {"caSecret": "ours", "certManager": {"enabled": true}}}), "not both"),
         (json!({"networkPolicy": {"enabled": false}}), "networkPolicy.enabled"),
     ];
-    for (values, wanted) in refused {
+    for (values, expected) in refused {
         let output = render(&values)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         report
-            .check(!output.status.success() && stderr.contains(wanted), || format!("{values} should be refused: {stderr}"));
+            .check(!output.status.success() && stderr.contains(expected), || format!("{values} should be refused: {stderr}"));
     }
     Ok(())
 }

@@ -87,9 +87,9 @@ pub(super) fn start(pod: &Value, container: &Value, sandbox: &Place, program: &P
     command.args([format!("{}:{}", id("runAsUser"), id("runAsGroup")), id("fsGroup").to_string(), writable.into()]);
     for mount in container["volumeMounts"].as_array().into_iter().flatten() {
         let volume = sandbox.volumes.iter().find(|(volume, _)| mount["name"] == **volume);
-        let (_, folder) = volume.with_context(|| format!("{name} mounts {}, which is no volume", mount["name"]))?;
+        let (_, directory) = volume.with_context(|| format!("{name} mounts {}, which is no volume", mount["name"]))?;
         let at = mount["mountPath"].as_str().context("a mount has a path")?;
-        command.arg(folder).args([at, if mount["readOnly"] == true { "ro" } else { "rw" }]);
+        command.arg(directory).args([at, if mount["readOnly"] == true { "ro" } else { "rw" }]);
     }
     command.arg("--");
     for argument in container["args"].as_array().into_iter().flatten() {

@@ -45,10 +45,10 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    pub(super) fn new(api: Api, network: Network, folder: PathBuf, next: PathBuf) -> Result<Arc<Machines>> {
+    pub(super) fn new(api: Api, network: Network, directory: PathBuf, next: PathBuf) -> Result<Arc<Machines>> {
         let programs = [binary()?, next];
         let (processes, notes, lives) = Default::default();
-        Ok(Arc::new(Machines { api, network, folder, programs, processes, notes, lives }))
+        Ok(Arc::new(Machines { api, network, folder: directory, programs, processes, notes, lives }))
     }
 
     /// The program that is in a container's image.

@@ -107,22 +107,22 @@ async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
     };
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
     network::enter()?;
-    let mut folder = TempDir::with_prefix("weft-e2e-kubernetes-").context("create a directory for the cluster")?;
-    if let Err(error) = on(&parts, &python, &folder, args, report).await {
+    let mut directory = TempDir::with_prefix("weft-e2e-kubernetes-").context("create a directory for the cluster")?;
+    if let Err(error) = on(&parts, &python, &directory, args, report).await {
         report.fail(format!("{error:#}"));
     }
     if args.frame.keep || !report.passed() {
-        folder.disable_cleanup(true);
-        eprintln!("directories and logs are kept in {}", folder.path().display());
+        directory.disable_cleanup(true);
+        eprintln!("directories and logs are kept in {}", directory.path().display());
     }
     Ok(())
 }
 
-async fn on/*=>run_with_control_plane*/(parts: &Parts, python: &Python, folder: &TempDir, args: &Args, report: &mut Report) -> Result<()> {
-    let network = Network::open(folder.path()).await?;
-    let mut plane = Plane::start(parts, folder.path()).await?;
+async fn on/*=>run_with_control_plane*/(parts: &Parts, python: &Python, directory: &TempDir, args: &Args, report: &mut Report) -> Result<()> {
+    let network = Network::open(directory.path()).await?;
+    let mut plane = Plane::start(parts, directory.path()).await?;
     let next = next_version(args, report)?;
-    let machines = Machines::new(plane.api.clone(), network, folder.path().to_owned(), next)?;
+    let machines = Machines::new(plane.api.clone(), network, directory.path().to_owned(), next)?;
     let mut running = tokio::spawn(machines.clone().run());
     let checked = tokio::select! {
         checked = check(&plane, &machines, python, args, report) => checked,

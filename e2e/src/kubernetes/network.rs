@@ -62,8 +62,8 @@ struct Names {
 }
 
 impl Network {
-    pub(super) async fn open(folder: &Path) -> Result<Network> {
-        let hosts = folder.join("hosts");
+    pub(super) async fn open(directory: &Path) -> Result<Network> {
+        let hosts = directory.join("hosts");
         let file = OpenOptions::new().create(true).truncate(true).write(true).open(&hosts)?;
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"]).await?;
         run("mount", &["--bind", &hosts.display().to_string(), "/etc/hosts"]).await?;

@@ -46,8 +46,8 @@ impl Offer<'_> {
             "endpoints": [{"addresses": [ip], "conditions": {"ready": true}}],
             "ports": [{"name": "grpc", "port": port.parse::<u16>()?}],
         });
-        let (status, answer) = self.api.ask(Method::POST, &slices(), Some(&slice)).await?;
-        ensure!(status < 300, "an EndpointSlice is refused: {status} {}", answer["message"]);
+        let (status, response) = self.api.ask(Method::POST, &slices(), Some(&slice)).await?;
+        ensure!(status < 300, "an EndpointSlice is refused: {status} {}", response["message"]);
         Ok(())
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn helm(python: &Python) -> Result<Option<PathBuf>> {
     let cache = cache()?;
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     let on_path =
-        |name: &str| std::env::split_paths(&search_path).map(|folder| folder.join(name)).find(|path| path.exists());
+        |name: &str| std::env::split_paths(&search_path).map(|directory| directory.join(name)).find(|path| path.exists());
     let kept = helm_in(&cache);
     if kept.exists() {
         return Ok(Some(kept));

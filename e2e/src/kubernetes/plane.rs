@@ -34,23 +34,23 @@ pub(super) struct Plane/*=>ControlPlane*/ {
 
 impl Plane {
     /// Starts all components in the check's network namespace, with their logs in `directory`.
-    pub(super) async fn start(parts: &Parts, folder: &Path) -> Result<Plane> {
-        let folder = folder.join("plane");
-        fs::create_dir(&folder)?;
-        let at = |name: &str| folder.join(name).display().to_string();
+    pub(super) async fn start(parts: &Parts, directory: &Path) -> Result<Plane> {
+        let directory = directory.join("plane");
+        fs::create_dir(&directory)?;
+        let at = |name: &str| directory.join(name).display().to_string();
         weft(&["ca", "init", "--dir", &at(""), "--cluster", "kubernetes"])?;
         let service = API_SERVICE.ip().to_string();
         weft(&["ca", "issue", "server", "--dir", &at(""), "--ip", "127.0.0.1", "--ip", &service])?;
         let accounts = rcgen::KeyPair::generate().context("create a key for service accounts")?;
-        fs::write(folder.join("accounts.key"), accounts.serialize_pem())?;
-        fs::write(folder.join("accounts.pub"), accounts.public_key_pem())?;
-        fs::write(folder.join("tokens.csv"), format!("{TOKEN},administrator,1,system:masters\n"))?;
-        let kubeconfig = folder.join("kubeconfig");
+        fs::write(directory.join("accounts.key"), accounts.serialize_pem())?;
+        fs::write(directory.join("accounts.pub"), accounts.public_key_pem())?;
+        fs::write(directory.join("tokens.csv"), format!("{TOKEN},administrator,1,system:masters\n"))?;
+        let kubeconfig = directory.join("kubeconfig");
         fs::write(&kubeconfig, config(&at("ca.pem")).to_string())?;
 
         let address = SocketAddr::from(([127, 0, 0, 1], 6443));
-        let api = Api::new(address, &folder.join("ca.pem"), TOKEN)?;
-        let mut plane = Plane { api, helm: parts.helm.clone(), kubeconfig, folder, processes: Vec::new() };
+        let api = Api::new(address, &directory.join("ca.pem"), TOKEN)?;
+        let mut plane = Plane { api, helm: parts.helm.clone(), kubeconfig, folder: directory, processes: Vec::new() };
         let tokens = plane.path("tokens.csv");
         // Keep etcd's data in memory, so that it does not compete with the nodes for the disk.
         plane.run("etcd", &parts.etcd, &["--data-dir=/run/etcd", "--log-level=warn"])?;

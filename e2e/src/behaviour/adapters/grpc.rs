@@ -86,13 +86,13 @@ impl Frontend for GrpcPublishStream {
         let _ = call.send(&request(Frame::Events(events))).and_then(|()| call.close_requests());
 
         let mut results = BTreeMap::new();
-        while let Some(PublishStreamResponse { answers, .. }) = call.receive().await? {
-            for answer in answers {
-                let result = match answer.result.context("a result")? {
+        while let Some(PublishStreamResponse { answers: responses, .. }) = call.receive().await? {
+            for response in responses {
+                let result = match response.result.context("a result")? {
                     publish_answer::Result::Receipt(receipt) => Ok(stored(&receipt)),
                     publish_answer::Result::Error(error) => Err(rejection(error)),
                 };
-                results.insert(answer.request_id, result);
+                results.insert(response.request_id, result);
             }
         }
         Ok(results.into_values().collect())
@@ -182,8 +182,8 @@ impl Consumer for Subscription {
     async fn ack(&mut self, token: &str) -> Result<()> {
         self.settle(token, |ranges| Request::Ack(AckFrame { request_id: 1, ranges, ..AckFrame::default() }))?;
         loop {
-            if let Some(mut answer) = self.read().await? {
-                let refusal = answer.refused.pop().map(|refusal| rejection(refusal.error.unwrap_or_default()));
+            if let Some(mut response) = self.read().await? {
+                let refusal = response.refused.pop().map(|refusal| rejection(refusal.error.unwrap_or_default()));
                 return refusal.map_or(Ok(()), |refusal| Err(refusal.into()));
             }
         }
