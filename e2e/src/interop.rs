@@ -1,4 +1,4 @@
-//! The test suites of others against three nodes. Go builds them; `interop.py` runs them.
+//! Third-party test suites against three nodes. Go builds them, and `interop.py` runs them.
 
 use std::path::{Path, PathBuf};
 
@@ -17,19 +17,19 @@ const CONFORMANCE: &str = "connectrpc.com/conformance v1.0.7";
 /// h2spec, gRPC's cases over one and two hops, and the conformance suite. Each installed proxy adds one.
 const CASES_MIN: usize = 4;
 
-/// Ways to spoil the check; each must make it fail.
+/// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     /// The servers of the suites are not registered.
     Unregistered,
 }
 
-/// What the command line says.
+/// The command-line arguments of the check.
 pub(crate) type Args = frame::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let spoil = args.spoil();
+    let fault = args.spoil();
     let programs = match programs() {
         Ok(programs) => programs,
         Err(error) => {
@@ -38,28 +38,28 @@ pub(crate) async fn run(args: Args) -> Report {
             return report;
         }
     };
-    beside::python("interop", args.how, args.keep, async |python, folder, cluster, report| {
-        check(python, folder, &programs, &spoil, cluster, report)
+    beside::python("interop", args.how, args.keep, async |python, directory, cluster, report| {
+        check(python, directory, &programs, &fault, cluster, report)
     })
     .await
 }
 
 fn check(
     python: &Python,
-    folder: &Path,
+    directory: &Path,
     programs: &Path,
-    spoil: &str,
+    fault: &str,
     cluster: &Cluster,
     report: &mut Report,
 ) -> Result<()> {
     let weft = binary()?;
     let nodes = cluster.addresses().join(",");
-    let [weft, programs, folder] = [&weft, programs, folder].map(|path| path.to_str().context("a plain name"));
+    let [weft, programs, directory] = [&weft, programs, directory].map(|path| path.to_str().context("the path is not UTF-8"));
     let arguments =
-        ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", spoil];
+        ["--weft", weft?, "--programs", programs?, "--folder", directory?, "--nodes", &nodes, "--spoil", fault];
     let cases: Vec<Case> = python.program("interop.py", &arguments)?.lines()?;
     report.check(cases.len() >= CASES_MIN, || format!("{} cases ran, not at least {CASES_MIN}", cases.len()));
-    // Each says its score, and proxies that are not installed say nothing.
+    // Each suite reports its score. Proxies that are not installed report nothing.
     for Case { case, passed, why } in cases {
         report.check(passed, || format!("{case}: {why}"));
         report.figure(&case, why);
@@ -67,10 +67,10 @@ fn check(
     Ok(())
 }
 
-/// The folder with the programs of the suites.
+/// Builds the suites' programs if necessary, and returns their directory.
 fn programs() -> Result<PathBuf> {
     let versions = [H2SPEC, GRPC, CONFORMANCE].map(|module| module.rsplit(' ').next().unwrap_or_default());
-    let folder = go::cache()?.join(format!("interop-{}", versions.join("-")));
+    let directory = go::cache()?.join(format!("interop-{}", versions.join("-")));
     for (name, module, package) in [
         ("h2spec", H2SPEC, "github.com/summerwind/h2spec/cmd/h2spec"),
         ("interop-client", GRPC, "google.golang.org/grpc/interop/client"),
@@ -78,7 +78,7 @@ fn programs() -> Result<PathBuf> {
         ("conformance", CONFORMANCE, "connectrpc.com/conformance/cmd/connectconformance"),
         ("conformance-server", CONFORMANCE, "connectrpc.com/conformance/cmd/grpcserver"),
     ] {
-        go::build(&folder.join(name), || Ok(Source::of(module, package)))?;
+        go::build(&directory.join(name), || Ok(Source::of(module, package)))?;
     }
-    Ok(folder)
+    Ok(directory)
 }

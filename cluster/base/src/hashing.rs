@@ -1,4 +1,6 @@
-//! Where keys and partitions go. Published with vectors in docs/reference/client-protocol.md; never changed once released.
+//! Maps keys to partitions, and partitions to shards.
+//!
+//! These functions must never change. Their test vectors are published in docs/reference/client-protocol.md.
 
 pub use weft_batch::hashing::{partition_of, partition_with};
 use weft_proto::internal::v1::TopicRecord;
@@ -28,8 +30,8 @@ pub fn shard_of_hash(hash: u64, shards: u32) -> ShardId {
     ShardId(u32::try_from(shard).expect("at most 31 bits are kept"))
 }
 
-/// The rendezvous score of a node for an instance, or for an edge node; the highest wins. Nodes that come or go disturb no other
-/// choice.
+/// The rendezvous score of a node for an instance or an edge node. The highest wins, and adding or removing a node
+/// affects no other choice.
 pub fn rendezvous_score(instance: u64, node: u64) -> u64 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&instance.to_le_bytes());
@@ -64,7 +66,7 @@ mod tests {
     ];
 
     #[test]
-    fn keys_go_where_the_vectors_say() {
+    fn keys_match_the_published_vectors() {
         for (key, hash, partitions) in KEYS {
             assert_eq!(xxh3_64(key), hash, "{key:?}");
             assert_eq!([1, 2, 8, 12, 64, 1024].map(|count| partition_of(key, count)), partitions, "{key:?}");
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_go_where_the_vectors_say() {
+    fn partitions_match_the_published_vectors() {
         for (topic, index, shards) in PARTITIONS {
             let partition = PartitionId { topic: TopicId(topic), index };
             assert_eq!([1, 2, 64, 256, 1024].map(|count| shard_of(partition, count).0), shards, "{partition}");

@@ -5,30 +5,32 @@ use std::time::Duration;
 use weft_common::Backoff;
 use weft_proto::v1::{GroupOrder, GroupSettings};
 
-/// Events of a partition that are looked at past the first whose ack is not committed, and that is not aside.
+/// Size of a partition's window, in events. The window starts at the first event that is neither committed as acked nor
+/// set aside.
 pub const LOOKAHEAD_EVENTS_MAX: usize = 10_000;
 
-/// Events of a partition that have stepped aside because they take long, with those of their keys that wait for them.
+/// Maximum number of slow events per partition that are set aside, including the events of the same keys that wait for
+/// them.
 pub const ASIDE_EVENTS_MAX: usize = 50_000;
 
-/// Settings of a group, as far as delivery is concerned.
+/// The group settings that affect delivery.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// An event unacked for so long is given out again. Default 30 s.
+    /// An event that is not acked within this time is redelivered. Default 30 s.
     pub ack_deadline: Duration,
-    /// The waits after nacks without a delay. Default: doubling from 100 ms to 30 s.
+    /// The wait after a nack that specifies no delay. Default: doubling from 100 ms to 30 s.
     pub backoff: Backoff,
-    /// An event that has failed so often is parked. Default: never.
+    /// An event is parked after this many failures. Default: never.
     pub max_deliveries: Option<u32>,
-    /// Events of a partition that may be out unacked. Default: no limit but what is looked at.
+    /// Maximum number of events in flight per partition. Default: limited only by the window.
     pub max_in_flight: usize,
-    /// Events of a key wait for each other. Default true.
+    /// Whether the events of a key are delivered one at a time, in order. Default true.
     pub keyed: bool,
-    /// Nothing is given out. Default false.
+    /// Whether delivery is suspended. Acks are still accepted. Default false.
     pub paused: bool,
     /// Look-ahead per partition, in events. Default `LOOKAHEAD_EVENTS_MAX`.
     pub lookahead_events: usize,
-    /// Events per partition that may step aside. Default `ASIDE_EVENTS_MAX`.
+    /// Maximum number of events per partition that are set aside. Default `ASIDE_EVENTS_MAX`.
     pub aside_events: usize,
 }
 
@@ -48,7 +50,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// A group's settings; what is absent, or 0 where that says so, is the default.
+    /// Converts a group's settings. Absent values get their defaults, and 0 disables `max_deliveries` and
+    /// `max_in_flight`.
     pub fn of(settings: &GroupSettings) -> Config {
         let default = Config::default();
         let ms = |ms: Option<u32>, default| ms.map_or(default, |ms| Duration::from_millis(u64::from(ms)));
@@ -69,7 +72,7 @@ impl Config {
         }
     }
 
-    /// As settings that name every value.
+    /// Converts back to group settings, with defaults filled in.
     pub fn settings(&self) -> GroupSettings {
         let ms = |time: Duration| Some(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         let order = if self.keyed { GroupOrder::Keyed } else { GroupOrder::None };

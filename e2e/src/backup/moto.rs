@@ -1,4 +1,4 @@
-//! An S3 store of others' making, which checks signatures: moto, in a Python of its own.
+//! moto, a third-party S3 server that verifies signatures, in its own Python environment.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -9,26 +9,26 @@ use weft_e2e::machine::{in_target, run};
 
 use super::Endpoint;
 
-/// One that runs; dropped, it is killed.
+/// A running moto server. Dropping it kills the process.
 pub(super) struct Moto(Child);
 
 impl Moto {
-    /// Installs it in the target folder unless it is there, and starts it with this bucket.
+    /// Installs moto in the target directory if necessary, and starts it with this bucket.
     pub(super) fn start(bucket: &str) -> Result<(Moto, Endpoint)> {
-        let folder = in_target("e2e-moto")?;
+        let directory = in_target("e2e-moto")?;
         let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
-        let python = folder.join("bin/python");
+        let python = directory.join("bin/python");
         if !python.exists() {
-            run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+            run(Command::new("python3").args(["-m", "venv"]).arg(&directory))?;
         }
         let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", "-r"];
         run(Command::new(&python).args(pip).arg(programs.join("requirements-s3.txt")))?;
         let mut command = Command::new(python);
         command.arg(programs.join("s3_server.py")).arg(bucket).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut moto = Moto(command.spawn().context("start moto")?);
-        let mut said = String::new();
-        BufReader::new(moto.0.stdout.take().context("its stdout")?).read_line(&mut said)?;
-        Ok((moto, serde_json::from_str(&said).context("moto did not start")?))
+        let mut line = String::new();
+        BufReader::new(moto.0.stdout.take().context("stdout is piped")?).read_line(&mut line)?;
+        Ok((moto, serde_json::from_str(&line).context("moto did not start")?))
     }
 }
 

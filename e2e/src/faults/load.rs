@@ -1,4 +1,4 @@
-//! A publisher that goes on whatever happens, and the check that nothing of what it was promised is missing.
+//! A background publisher that retries through any fault, and the check that every acknowledged event is stored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,40 +8,40 @@ use anyhow::{Context, Result, ensure};
 use tokio::task::JoinHandle;
 use weft_sdk::{Client, StartAt};
 
-/// Between two events.
-const EVERY: Duration = Duration::from_millis(2);
+/// The interval between events.
+const EVERY/*=>PUBLISH_INTERVAL*/: Duration = Duration::from_millis(2);
 /// How long the events may take to be read.
 const READ_MAX: Duration = Duration::from_secs(300);
-/// How long a receipt may take: a shard has no owner for as long as two of three nodes are away.
+/// How long a receipt may take. A shard has no leader while two of three nodes are down.
 const RECEIPT_MAX: Duration = Duration::from_secs(900);
 
-/// Events that are being published to one topic.
+/// A publisher that is running on one topic.
 pub(crate) struct Load {
     client: Client,
     topic: &'static str,
-    going: Arc<AtomicBool>,
+    going/*=>running*/: Arc<AtomicBool>,
     task: JoinHandle<Result<Published>>,
 }
 
-/// What a load has come to.
+/// The result of a load.
 pub(crate) struct Published {
-    /// Receipts.
+    /// The number of receipts.
     pub(crate) events: u64,
-    /// The longest time between two of them.
+    /// The longest time between two receipts.
     pub(crate) longest_gap: Duration,
 }
 
 impl Load {
-    /// Makes the topic and starts.
+    /// Creates the topic and starts publishing.
     pub(crate) async fn start(nodes: Vec<String>, topic: &'static str, partitions: u32) -> Result<Load> {
         let client = Client::connect(nodes).await.context("connect")?;
         client.topics().create(topic, partitions).await.context("create the topic")?;
-        let going = Arc::new(AtomicBool::new(true));
-        let task = tokio::spawn(publish(client.clone(), topic, going.clone()));
-        Ok(Load { client, topic, going, task })
+        let running = Arc::new(AtomicBool::new(true));
+        let task = tokio::spawn(publish(client.clone(), topic, running.clone()));
+        Ok(Load { client, topic, going: running, task })
     }
 
-    /// Ends it and reads all back: every event with a receipt is there, once.
+    /// Stops publishing, and checks that every event with a receipt is stored exactly once.
     pub(crate) async fn finish(self) -> Result<Published> {
         self.going.store(false, Ordering::Relaxed);
         let published = self.task.await??;
@@ -62,12 +62,12 @@ impl Load {
     }
 }
 
-async fn publish(client: Client, topic: &str, going: Arc<AtomicBool>) -> Result<Published> {
+async fn publish(client: Client, topic: &str, running: Arc<AtomicBool>) -> Result<Published> {
     let producer = client.producer(topic).timeout(RECEIPT_MAX).open().await.context("open the producer")?;
     let mut events = 0_u64;
     let mut last = Instant::now();
     let mut longest_gap = Duration::ZERO;
-    while going.load(Ordering::Relaxed) {
+    while running.load(Ordering::Relaxed) {
         let sent = producer.send(weft_sdk::event(events.to_string(), events.to_string())).await.context("publish")?;
         sent.await.context("a receipt")?;
         events += 1;
