@@ -96,7 +96,7 @@ fn main() -> Result<ExitCode> {
         Command::Test(args) => return stages::test(&args),
         Command::Proof(args) => return stages::proof::run(&args),
         Command::Unit { name, rest } => stages::unit(&name, &rest),
-        Command::Scenarios { rest } => stages::scenarios(&rest),
+        Command::Scenarios { rest } => stages::run_scenarios(&rest),
         Command::Rules => rules::check(),
         Command::Sim { rest } => tasks::sim(&rest),
         Command::E2e { rest } => tasks::e2e(&rest),

@@ -19,7 +19,7 @@ impl Connections {
     }
 
     /// Returns the number of connections that count toward a namespace.
-    pub(crate) fn count(&self, namespace: &str) -> u64 {
+    pub fn count(&self, namespace: &str) -> u64 {
         self.lock().get(namespace).copied().unwrap_or_default()
     }
 
@@ -70,7 +70,7 @@ impl Via {
     }
 
     /// Returns all connections of the node, unless this one has ended or the request has none.
-    pub(crate) fn connections(&self) -> Option<Connections> {
+    pub fn connections(&self) -> Option<Connections> {
         self.0.upgrade().map(|open| open.all.clone())
     }
 

@@ -87,7 +87,7 @@ impl Rotation {
 impl CallRouter {
     /// Returns the fault to inject into a call, if any.
     pub(super) fn fault(&self, service: &Service, call: &CallSpec<'_>, path: &str, turn: u64) -> Option<Fault> {
-        call.policy(service, path).fault(turn, || self.host.wall()).filter(|_| !is_reflection(call, path))
+        Fault::select(&call.policy(service, path), turn, || self.host.wall()).filter(|_| !is_reflection(call, path))
     }
 
     /// Delays a call, aborts it, or both.

@@ -126,7 +126,7 @@ impl RaftReplica {
             let _ = self.inner.raft.trigger().heartbeat().await;
             while !answered(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {}
         };
-        let _ = timeout(WAKE_TIMEOUT, heard).await;
+        let _ = timeout(WAKE_TIMEOUT, quorum_responded).await;
     }
 
     /// At the leader: returns whether a majority has recently responded or agreed to stay quiescent. Sends nothing. This is not a read

@@ -98,7 +98,7 @@ pub(crate) fn unit(name: &str, args: &[String]) -> Result<()> {
 }
 
 /// Builds and runs the simulator's scenarios that `args` select.
-pub(crate) fn scenarios(args: &[String]) -> Result<()> {
+pub(crate) fn run_scenarios(args: &[String]) -> Result<()> {
     scenarios::run(&build::tests(&[scenarios::PACKAGE.to_owned()])?, args)
 }
 

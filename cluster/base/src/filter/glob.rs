@@ -1,7 +1,7 @@
 //! Glob patterns, for subjects and for the resources of roles.
 
 /// Whether a text matches a pattern, in which `*` stands for any text, including none.
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };
     let mut parts = rest.split('*');

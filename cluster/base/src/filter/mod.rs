@@ -4,7 +4,7 @@
 //! header.tenant = acme and header.urgent and key = alice`. The hashes in a batch's envelopes exclude most events
 //! without decoding them. The remaining events are decoded, because hashes can collide.
 
-pub(crate) mod glob;
+pub mod glob;
 mod parse;
 
 use std::fmt;

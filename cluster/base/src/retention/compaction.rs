@@ -79,7 +79,7 @@ pub fn due(retention: &Retention, now: Millis, compacted: Offset, segments: &[Se
 
 /// The fields of `weft.v1.Event` that compaction and key indexes need.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Keyed {
+pub struct Keyed {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -90,15 +90,15 @@ pub(crate) struct Keyed {
 
 impl Keyed {
     /// Returns `None` if the record has no key or is not a valid event.
-    pub(crate) fn read(record: Bytes) -> Option<Keyed> {
+    pub fn read(record: Bytes) -> Option<Keyed> {
         Keyed::decode(record).ok().filter(|event| !event.key.is_empty())
     }
 
-    pub(crate) fn hash(&self) -> u128 {
+    pub fn hash(&self) -> u128 {
         xxh3_128(&self.key)
     }
 
-    pub(crate) fn is_tombstone(&self) -> bool {
+    pub fn is_tombstone(&self) -> bool {
         self.data.is_empty() && self.kind == TOMBSTONE.as_bytes()
     }
 }

@@ -7,6 +7,7 @@ use weft_cluster_base::hashing::rendezvous_score;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_proto::internal::v1::{InstanceRecord, NodeRecord, Rehomed};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// How long a home node that gossip has never seen keeps its instances. It may be restarting.
 const UNMET_AFTER: Duration = Duration::from_secs(10);

@@ -49,11 +49,11 @@ pub struct Fault {
     pub abort: bool,
 }
 
-impl CallPolicy<'_> {
+impl Fault {
     /// Returns the fault to inject into call number `turn`. `now` is only called if fault injection is configured.
-    pub fn fault(&self, turn: u64, now: impl Fn() -> Millis) -> Option<Fault> {
+    pub fn select(policy: &CallPolicy<'_>, turn: u64, now: impl Fn() -> Millis) -> Option<Fault> {
         let is_active = |fault: &FaultInjection| now().0 < fault.expires_ms;
-        let injection = self.section(|policy| policy.fault.filter(is_active))?;
+        let injection = policy.section(|policy| policy.fault.filter(is_active))?;
         let is_delayed = Sequence::Delay.selects(turn, injection.delay_percent);
         let abort = Sequence::Abort.selects(turn, injection.abort_percent);
         (is_delayed || abort).then_some(Fault { delay_ms: if is_delayed { injection.delay_ms } else { 0 }, abort })
@@ -73,7 +73,7 @@ mod tests {
         let policies = [Policy { fault: Some(injection), ..Policy::default() }];
         let policy = CallPolicy::new(&policies, &CallTarget { service: "shop.Cart", method: "Get", path: "" });
         let count = |now: i64, wanted: Fault| {
-            (0..1_000).filter(|turn| policy.fault(*turn, || Millis(now)) == Some(wanted)).count()
+            (0..1_000).filter(|turn| Fault::select(&policy, *turn, || Millis(now)) == Some(wanted)).count()
         };
         for (delay_ms, abort, expected) in [(7, false, 400), (7, true, 100), (0, true, 100)] {
             let fault = Fault { delay_ms, abort };

@@ -53,7 +53,7 @@ fn structs_are_read_in_both_protocols_and_as_json() {
         let data = good.write(protocol);
         assert_eq!((schema.check("", &data), schema.check(media_type, &data)), (Ok(()), Ok(())));
         assert_eq!(schema.content_type_of(&data), Some(media_type));
-        let error_for = |fields: Vec<(i16, Tree)>| error_text(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
+        let error_for = |fields: Vec<(i16, Tree)>| told(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
         assert_eq!(error_for(Vec::new()), "it lacks total, which Order requires");
         assert_eq!(error_for(vec![(1, Tree::I32(5))]), "total: it is not a valid i64");
         assert_eq!(error_for(vec![(1, Tree::I64(5)), (9, text())]), "Order has no field of id 9");

@@ -173,7 +173,7 @@ impl SharedConsumers {
             }
         });
         groups.insert(group, requests.clone());
-        Ok(asks)
+        Ok(requests)
     }
 }
 
